@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test check check-format check-lint check-types check-stubs check-oldest \
+.PHONY: help venv demo up test mutation check check-format check-lint check-types check-stubs check-oldest \
         proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,7 +24,10 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/chaos $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/mutation $(SIDE_BY_SIDE) $(ARGS)
+
+mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
+	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
 
 check: check-format check-lint check-types check-stubs check-oldest ## format, lint, types, stubs
 

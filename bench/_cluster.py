@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin import ApiError, AsyncClient
-from tocsin_node.demo.scratch import Scratch
+from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 120.0
 CLOCK_TICK_HZ = os.sysconf("SC_CLK_TCK")

@@ -20,7 +20,6 @@ from datetime import UTC, date, datetime, timedelta
 
 from msgspec.structs import replace
 
-from tocsin_node import planner
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.model import (
@@ -35,8 +34,9 @@ from tocsin_node.core.model import (
     Window,
 )
 from tocsin_node.core.result import Applied
-from tocsin_node.core.state import State
-from tocsin_node.leader.wide import PIECE_MAX
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.bulk import PIECE_MAX
+from tocsin_node.planning import planner
 from tocsin_node.schedule import exclusion_of, use_packaged_zones
 
 START = datetime(2026, 11, 30, 12, tzinfo=UTC)

@@ -40,17 +40,17 @@ from msgspec.structs import replace
 
 from bench._load import ZONES as HERD_ZONES
 from bench._load import expressions
-from tocsin_node import planner
-from tocsin_node.api._creating import Shapes, Wanted
 from tocsin_node.core import command as c
+from tocsin_node.core.batch import Fires, Grants, Group, Successes, pack
 from tocsin_node.core.model import AttemptOutcome, JobSpec, Limits, Schedule, ScheduleKind
-from tocsin_node.core.pack import Fires, Grants, Group, Successes, pack
 from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import capture, restore_chunks, snapshot
-from tocsin_node.core.state import State
-from tocsin_node.garbage import set_thresholds
+from tocsin_node.core.store.state import State
+from tocsin_node.gc_tuning import set_thresholds
+from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
 from tocsin_node.schedule import use_packaged_zones
+from tocsin_node.service.jobs._creating import Shapes, Wanted
 
 BATCH = 1_000
 HERD_BATCH = 500  # in an entry, as the leader's loops have it

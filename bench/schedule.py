@@ -24,8 +24,8 @@ from zoneinfo import ZoneInfo
 
 from croniter import croniter
 
-from tocsin_node import planner
 from tocsin_node.core.model import Job, JobSpec, Schedule, ScheduleKind
+from tocsin_node.planning import planner
 from tocsin_node.schedule import (
     BadSchedule,
     Timetable,

@@ -4,12 +4,6 @@ The public surface of the client; nothing else is promised. `Client` and `AsyncC
 follow jobs, `Worker` runs them, the rest are the values and exceptions that they use.
 """
 
-from tocsin._triggered import (
-    AsyncTriggeredRun,
-    AsyncTriggeredRuns,
-    TriggeredRun,
-    TriggeredRuns,
-)
 from tocsin.calendar import (
     Calendar,
     CalendarApplied,
@@ -22,6 +16,12 @@ from tocsin.calendar import (
     WideChangeProgress,
 )
 from tocsin.client import AsyncClient, Client
+from tocsin.client._triggered import (
+    AsyncTriggeredRun,
+    AsyncTriggeredRuns,
+    TriggeredRun,
+    TriggeredRuns,
+)
 from tocsin.context import Context, current
 from tocsin.errors import (
     AlreadyExists,

@@ -23,14 +23,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
 from tocsin import schedule
-from tocsin._attempt import Setting, call_arguments, encoded_result
-from tocsin._channel import Pool
-from tocsin._session import Session
+from tocsin._transport.channel import Pool
 from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
 from tocsin.types import Event, Run
 from tocsin.worker import Worker
+from tocsin.worker._attempt import Setting, call_arguments, encoded_result
+from tocsin.worker._session import Session
 
 if TYPE_CHECKING:
     from tocsin_node.embedded.cluster import EmbeddedCluster

@@ -27,7 +27,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NoReturn
 
-from tocsin_node import garbage
+from tocsin_node import gc_tuning
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
 from tocsin_node.raft.engine import Engine, RaftError, StartRefused
 from tocsin_node.server import Server
@@ -67,12 +67,14 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    garbage.none_while_loading()
+    gc_tuning.none_while_loading()
     server = Server(config, node_id, on_fatal=_die, rejoin=rejoin)
     await server.start()
     node = server.node
-    garbage.set_thresholds()
-    collecting = asyncio.create_task(garbage.collect_now_and_then(lambda: server.leadership.leads))
+    gc_tuning.set_thresholds()
+    collecting = asyncio.create_task(
+        gc_tuning.collect_now_and_then(lambda: server.leadership.leads)
+    )
     addresses = f"api {node.api_address} raft {node.raft_address} pid {os.getpid()}"
     fault = await _first_contact(server.engine)
     said = f"node {node.id} ready: {addresses}"

@@ -16,7 +16,7 @@ CLOCK_OFF = "its wall clock does not agree with a majority's"
 ALONE = "no other node is fit to lead, so this one stays"
 
 
-class Standing:
+class NodeFitness:
     """What the Raft layer asks about this node's clock and zones, and tells them (`NodeClock`)."""
 
     def __init__(

@@ -16,16 +16,16 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Protocol, TypeVar
 
-from tocsin_node import garbage
+from tocsin_node import gc_tuning
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.core import machine
+from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import Command
 from tocsin_node.core.model import Run, Scope, Stage
-from tocsin_node.core.pack import Group, pack, size, unpack
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
 from tocsin_node.raft.engine import Engine
 from tocsin_node.schedule import keep_rules
 
@@ -142,7 +142,7 @@ class Replica:
     def __init__(self, config: Config, clock: ClusterClock) -> None:
         self.config = config
         self.clock = clock
-        self.state = State(garbage.leave_out)
+        self.state = State(gc_tuning.leave_out)
         self._engine: Engine | None = None
         self._listeners: list[Listener] = []
         self._derivations: list[Derivation] = []
@@ -205,7 +205,7 @@ class Replica:
 
     def capture(self) -> Captured:
         """The state after the newest entry, for a snapshot, to be copied before the next one."""
-        return Captured(self.state, on_copied=garbage.leave_out)
+        return Captured(self.state, on_copied=gc_tuning.leave_out)
 
     def restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """Builds the state of a snapshot, off the loop.
@@ -216,7 +216,7 @@ class Replica:
         Raises:
             msgspec.DecodeError: the snapshot is damaged, or a newer release wrote it.
         """
-        state = restore_chunks(chunks, garbage.leave_out)
+        state = restore_chunks(chunks, gc_tuning.leave_out)
         derived = [derivation(state) for derivation in self._derivations]
         return lambda: self._take_into_use(state, derived)
 
@@ -395,7 +395,7 @@ def _let_go(held: list[State]) -> None:
     for records in (state.jobs, state.runs, state.requests):
         remaining = iter(records.values())
         while part := list(islice(remaining, FREED_AT_ONCE)):
-            garbage.leave_out(part)
+            gc_tuning.leave_out(part)
             parts.append(part)
     del state, records, remaining
     while parts:

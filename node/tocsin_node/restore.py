@@ -2,7 +2,7 @@
 
 Every node must start from the same place: the first index and the incarnation are decided once, and
 given to whoever makes the folders of other machines. Refuses to touch a folder that holds anything,
-and asks no cluster; raft/backup.py does the work on each folder.
+and asks no cluster; raft/storage/backup.py does the work on each folder.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from pathlib import Path
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.snapshot import held_runs
-from tocsin_node.raft import backup
-from tocsin_node.raft.snapshot import SnapshotStore
+from tocsin_node.raft.storage import backup
+from tocsin_node.raft.storage.snapshot import SnapshotStore
 
 IN_FLIGHT_SHOWN = 1_000
 

@@ -30,33 +30,24 @@ from tocsin.v1 import (
     run_pb2_grpc,
     worker_pb2_grpc,
 )
-from tocsin_node.api._forward import MESSAGE_BYTES_MAX, Edge
-from tocsin_node.api._pages import Slices
-from tocsin_node.api._tzdata import Tzdata
-from tocsin_node.api.calendars import CalendarService
-from tocsin_node.api.cluster import ClusterService
-from tocsin_node.api.fence import FenceService
+from tocsin_node.api._forward import MESSAGE_BYTES_MAX, RoutingInterceptor
 from tocsin_node.api.health import Health
-from tocsin_node.api.jobs import JobService
-from tocsin_node.api.queues import QueueService
-from tocsin_node.api.runs import RunService
-from tocsin_node.api.worker import WorkerService
 from tocsin_node.certs import CertificateError, TlsFiles, ensure, node_files
 from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA, BeginIncarnation, BeginTerm
 from tocsin_node.core.model import Limits
-from tocsin_node.fitness import Standing
+from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.backfills import Backfills
+from tocsin_node.leader.bulk import Wide
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.deadlines import Deadlines
-from tocsin_node.leader.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.ticker import Ticker
-from tocsin_node.leader.undertaker import Undertaker
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
-from tocsin_node.leader.wide import Wide
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.metrics import Load, Metrics
 from tocsin_node.raft.engine import (
@@ -73,6 +64,15 @@ from tocsin_node.raft.engine import (
 )
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
+from tocsin_node.service._pages import Slices
+from tocsin_node.service._tzdata import Tzdata
+from tocsin_node.service.calendars import CalendarService
+from tocsin_node.service.cluster import ClusterService
+from tocsin_node.service.fence import FenceService
+from tocsin_node.service.jobs.service import JobService
+from tocsin_node.service.queues import QueueService
+from tocsin_node.service.runs import RunService
+from tocsin_node.service.workers.service import WorkerService
 
 # Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
 SWITCH_INTERVAL_S = 0.0005
@@ -144,7 +144,7 @@ class Server:
                 max_skew_ms=config.raft.max_clock_skew_ms,
             )
         self.replica = Replica(config, clock)
-        self.standing = Standing(self.replica, node_id, zones=zones)
+        self.standing = NodeFitness(self.replica, node_id, zones=zones)
         self.zones = ZoneKeeper(self.replica, self.standing.zones)
         if make_engine is not None:
             self.engine = make_engine(self.replica)
@@ -169,7 +169,7 @@ class Server:
                 ),
                 Watchdog(self.replica),
                 Wide(self.replica, may_plan_zones=lambda: self.standing.may_plan_zones),
-                Undertaker(self.replica),
+                JobCleaner(self.replica),
                 Backfills(self.replica),
                 Upgrade(self.replica),
                 self.zones,
@@ -177,7 +177,7 @@ class Server:
             health=self.health,
             on_fatal=on_fatal,
         )
-        self.edge = Edge(
+        self.edge = RoutingInterceptor(
             self.leadership, config.api_addresses(), cluster_id=config.cluster_id, dial=dial
         )
         address = self.node.http_address
@@ -297,14 +297,14 @@ class Server:
 class Leadership:
     """Follows elections: one term's loops are stopped before the next one's start.
 
-    It is the node's `Standing`, see api/_forward.py.
+    It is the node's `NodeFitness`, see api/_forward.py.
     """
 
     def __init__(
         self,
         replica: Replica,
         *,
-        standing: Standing,
+        standing: NodeFitness,
         loops: tuple[LeaderLoop, ...],
         health: Health,
         on_fatal: Callable[[BaseException], None],
@@ -472,7 +472,7 @@ class Leadership:
 
 def _engine(
     replica: Replica,
-    standing: Standing,
+    standing: NodeFitness,
     node_id: str,
     on_fatal: Callable[[BaseException], None],
     *,

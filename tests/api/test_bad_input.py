@@ -1,9 +1,9 @@
 """Every method, found in the descriptors, is asked what no client should ask.
 
 A call ends with an answer, or with a refusal that a client can read: a reason of the table in
-api/status.py, never INTERNAL and never a bare UNKNOWN. A refusal leaves nothing in the log of the
-cluster and at most one line in that of the node, in which nothing from outside starts a new line.
-`TOCSIN_FUZZ=20` is 20 times as much, `TOCSIN_FUZZ_SEED` plays one seed again.
+service/status.py, never INTERNAL and never a bare UNKNOWN. A refusal leaves nothing in the log of
+the cluster and at most one line in that of the node, in which nothing from outside starts a new
+line. `TOCSIN_FUZZ=20` is 20 times as much, `TOCSIN_FUZZ_SEED` plays one seed again.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
 from tests.api import hostile
-from tests.api.conftest import DEADLINE_S, Cluster, config, refusal, running, until
 from tests.api.hostile import Maker, Sent
+from tests.support.api import DEADLINE_S, Cluster, config, refusal, running, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, fence_pb2, job_pb2, queue_pb2, worker_pb2
-from tocsin_node.api import status
 from tocsin_node.api._forward import MESSAGE_BYTES_MAX
 from tocsin_node.core import command as commands
+from tocsin_node.service import status
 
 SIZE = float(os.environ.get("TOCSIN_FUZZ", "1"))
 SEED = int(os.environ.get("TOCSIN_FUZZ_SEED", "0")) or random.SystemRandom().randrange(1, 2**32)

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.api.conftest import (
+from tests.support.api import (
     DEADLINE_S,
     Cluster,
     Stubs,
@@ -27,7 +27,7 @@ from tocsin_node.api._forward import (
     FORWARDED_KEY,
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
-    Edge,
+    RoutingInterceptor,
 )
 from tocsin_node.raft.engine import NotLeader
 
@@ -182,7 +182,7 @@ async def edge(
     async def unexpected(request: Any, context: Any) -> Any:
         raise AssertionError("this node must not answer by itself")
 
-    own = Edge(standing, {"n1": "127.0.0.1:1", "n2": leader_address})
+    own = RoutingInterceptor(standing, {"n1": "127.0.0.1:1", "n2": leader_address})
     async with serving(answer or unexpected, own) as address:
         stubs = Stubs(address)
         try:

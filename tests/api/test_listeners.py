@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.conftest import config, create, running, until
+from tests.support.api import config, create, running, until
 from tocsin.v1 import job_pb2
-from tocsin_node.api import jobs as api_jobs
-from tocsin_node.api._pages import SortedNames
 from tocsin_node.core.snapshot import capture
 from tocsin_node.replica import Changes, Replica, _ThereOrGone
+from tocsin_node.service._pages import SortedNames
+from tocsin_node.service.jobs import service as api_jobs
 
 
 class Part:

@@ -16,7 +16,7 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from tests.api.conftest import (
+from tests.support.api import (
     DEADLINE_S,
     Cluster,
     Stubs,

@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from tests.raft.conftest import FAST, Cluster
+from tests.support.raft import FAST, Cluster
 from tocsin_node.raft.engine import JournalDamaged, SnapshotDamaged
 
 KEYS = 400

@@ -29,8 +29,8 @@ from typing import Any, NoReturn
 import msgspec
 
 from tocsin_node import certs
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.engine import Engine, RaftError, RaftOptions, StartRefused
+from tocsin_node.raft.storage.disk import Disk
 
 CLUSTER = "chaos"
 WRITERS = 8

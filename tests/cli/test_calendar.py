@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, make_job
-from tocsin._calendar_file import read_calendar
+from tests.support.cli import NOON, FakeClient, make_job
+from tocsin._specs.calendar_file import read_calendar
 from tocsin.calendar import Calendar, CalendarDates, CalendarWindow, OnExcluded, Weekday
 from tocsin.cli import calendar as command
 from tocsin.errors import ConfigError

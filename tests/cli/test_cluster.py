@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, make_status, make_worker
+from tests.support.cli import NOON, FakeClient, make_status, make_worker
 from tocsin.cli.cluster import quorum_words
 from tocsin.errors import FailedPrecondition
 from tocsin.types import Restored

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from click.shell_completion import ShellComplete
 
-from tests.cli.conftest import FakeClient, make_job, make_run, make_worker
+from tests.support.cli import FakeClient, make_job, make_run, make_worker
 from tocsin.calendar import Calendar
 from tocsin.cli import cli
 from tocsin.cli._options import Settings

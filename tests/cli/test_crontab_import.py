@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import FakeClient, make_job
+from tests.support.cli import FakeClient, make_job
 from tocsin.errors import NoLeader
 from tocsin.schedule import Cron
 from tocsin.workers.shell_payload import ShellPayload

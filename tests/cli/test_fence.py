@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient
+from tests.support.cli import NOON, FakeClient
 from tocsin import Fence, Fenced
 
 Tocsin = Callable[..., Result]

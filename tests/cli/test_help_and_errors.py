@@ -11,7 +11,7 @@ import click
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import FakeClient
+from tests.support.cli import FakeClient
 from tocsin import errors
 from tocsin.cli import _failures, _needs_node, cli
 

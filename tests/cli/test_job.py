@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, make_job, make_run
+from tests.support.cli import NOON, FakeClient, make_job, make_run
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every
 from tocsin.types import (
     After,

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient
+from tests.support.cli import NOON, FakeClient
 from tocsin import Backfill
 
 Tocsin = Callable[..., Result]
@@ -75,7 +75,7 @@ def test_it_says_how_far_it_is(tocsin: Tocsin, asked: list[dict[str, Any]]) -> N
 def test_many_are_asked_about(
     tocsin: Tocsin, asked: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.cli._job_backfill.ASK_ABOVE", 59)
+    monkeypatch.setattr("tocsin.cli.job.backfill.ASK_ABOVE", 59)
     refused = tocsin("job", "backfill", "hello", "--from", "2026-11-29T00:00:00Z")
     assert refused.exit_code == 2
     assert "--yes" in refused.stderr

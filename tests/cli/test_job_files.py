@@ -12,8 +12,8 @@ import yaml
 from click.testing import CliRunner, Result
 
 from tocsin import After, Calendar, Cron, Every, Job, OverlapPolicy
+from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin.cli import cli
-from tocsin.cli._job_documents import BadDocuments, read_documents
 from tocsin.cli._options import Settings
 from tocsin.client import Client
 from tocsin.testing import Cluster

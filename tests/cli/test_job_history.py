@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, make_run
+from tests.support.cli import NOON, FakeClient, make_run
 from tocsin import (
     AuditFault,
     AuditFaultKind,

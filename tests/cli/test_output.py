@@ -12,7 +12,7 @@ import yaml
 from click.testing import Result
 from google.protobuf import json_format
 
-from tests.cli.conftest import NOON, FakeClient, make_job, make_run, make_status
+from tests.support.cli import NOON, FakeClient, make_job, make_run, make_status
 from tocsin import types
 from tocsin.cli import _duration, _json, _output
 from tocsin.schedule import At, Cron, DstGap, Every, duration

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import FakeClient
+from tests.support.cli import FakeClient
 from tocsin.types import Queue, QueueKind, RateLimit
 
 Tocsin = Callable[..., Result]

@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, make_job, make_run
+from tests.support.cli import NOON, FakeClient, make_job, make_run
 from tocsin.types import AttemptError, AttemptOutcome, RunChanges, RunState
 
 Tocsin = Callable[..., Result]

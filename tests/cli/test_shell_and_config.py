@@ -16,7 +16,7 @@ import click
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import FakeClient, make_job, make_run
+from tests.support.cli import FakeClient, make_job, make_run
 from tocsin.cli import _output
 from tocsin.cli import job as job_module
 from tocsin_node.config import load

@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 from click.testing import Result
 
-from tests.cli.conftest import NOON, FakeClient, progress
+from tests.support.cli import NOON, FakeClient, progress
 from tocsin.cli import tzdata as commands
 from tocsin.errors import FailedPrecondition
 from tocsin.types import TzdataMember, TzdataMove, TzdataPlan, TzdataStatus

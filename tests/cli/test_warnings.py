@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from click.testing import Result
 
-from tests.cli.conftest import FakeClient, make_job, make_worker
+from tests.support.cli import FakeClient, make_job, make_worker
 from tocsin.types import After, AfterCondition
 
 Tocsin = Callable[..., Result]

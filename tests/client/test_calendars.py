@@ -8,7 +8,7 @@ from datetime import date
 import pytest
 
 from tocsin import CalendarDates, CalendarWindow, Job, OnExcluded, Weekday
-from tocsin._calendars import AsyncCalendars, Calendars
+from tocsin.client._calendars import AsyncCalendars, Calendars
 
 
 def test_both_clients_have_the_same_calls() -> None:

@@ -18,9 +18,10 @@ import grpc
 import pytest
 
 import tocsin
-from tocsin import _channel, _convert, _retry
-from tocsin import client as client_module
-from tocsin._channel import Pool
+from tocsin import _convert
+from tocsin._transport import channel, retry
+from tocsin._transport.channel import Pool
+from tocsin.client import _async as client_module
 from tocsin.v1 import job_pb2, run_pb2, worker_pb2
 
 JOB = tocsin.Job(name="default/report", handler="work")
@@ -124,7 +125,7 @@ async def test_a_dead_node_is_passed_over(kit: Any) -> None:
 async def test_a_frozen_node_does_not_eat_the_whole_deadline(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_retry, "TRY_TIMEOUT", 0.3)
+    monkeypatch.setattr(retry, "TRY_TIMEOUT", 0.3)
     frozen, alive = await kit.node("n1"), await kit.node("n2")
     frozen.answer = _answers(lambda request, context: asyncio.Event().wait())
     alive.answer = _answers(_created())
@@ -397,13 +398,13 @@ def test_endpoints_come_from_arguments_environment_or_the_working_directory(
     file.write_text(
         "cluster_id: t\nnodes:\n  - {id: n1, raft: 'h:1', api: 'h:2'}\n", encoding="utf-8"
     )
-    assert _channel.resolve(None) == {"n1": "h:2"}
+    assert channel.resolve(None) == {"n1": "h:2"}
     monkeypatch.setenv("TOCSIN_ENDPOINTS", "a:1, b:2")
-    assert _channel.resolve(None) == {"a:1": "a:1", "b:2": "b:2"}
-    assert _channel.resolve(["c:3"]) == {"c:3": "c:3"}
-    assert _channel.resolve(file) == {"n1": "h:2"}
+    assert channel.resolve(None) == {"a:1": "a:1", "b:2": "b:2"}
+    assert channel.resolve(["c:3"]) == {"c:3": "c:3"}
+    assert channel.resolve(file) == {"n1": "h:2"}
     with pytest.raises(tocsin.ConfigError, match="host:port"):
-        _channel.resolve("nonsense")
+        channel.resolve("nonsense")
 
 
 def test_jobs_survive_the_way_to_the_wire_and_back() -> None:
@@ -479,12 +480,12 @@ def test_schedules_refuse_what_cannot_be_meant() -> None:
 
 
 async def test_a_repeated_change_says_when_it_was_first_sent(monkeypatch: Any) -> None:
-    from tocsin import _channel
+    from tocsin._transport import channel
 
     now = [1_700_000_000_000_000_000]
-    monkeypatch.setattr(_channel.time, "time_ns", lambda: now[0])
-    monkeypatch.setattr(_channel, "SENT_MAX", 2)
-    pool = _channel.Pool({"n1": "127.0.0.1:1"})
+    monkeypatch.setattr(channel.time, "time_ns", lambda: now[0])
+    monkeypatch.setattr(channel, "SENT_MAX", 2)
+    pool = channel.Pool({"n1": "127.0.0.1:1"})
     change = job_pb2.TriggerJobRequest(name="a", request_id="one")
     first = pool._first_sent(change)
     assert first == (("tocsin-request-time", "1700000000000"),)

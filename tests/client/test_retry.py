@@ -7,9 +7,10 @@ import re
 import grpc
 import pytest
 
-from tocsin import _retry, errors
-from tocsin._retry import BACKOFF_MAX, BACKOFF_MIN, REDIALS_MAX, Again, Failure, Retry
-from tocsin_node.api.status import ANSWERS
+from tocsin import errors
+from tocsin._transport import retry as _retry
+from tocsin._transport.retry import BACKOFF_MAX, BACKOFF_MIN, REDIALS_MAX, Again, Failure, Retry
+from tocsin_node.service.status import ANSWERS
 
 
 def _failure(

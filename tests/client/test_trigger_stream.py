@@ -14,7 +14,8 @@ from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2
 
 import tocsin
-from tocsin import Job, OverlapPolicy, _retry
+from tocsin import Job, OverlapPolicy
+from tocsin._transport import retry
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2, run_pb2
 
@@ -197,7 +198,7 @@ async def test_a_silent_stream_is_given_up(kit: Any, monkeypatch: pytest.MonkeyP
 
     node.triggers = silent
     async with tocsin.AsyncClient([node.address]) as client:
-        monkeypatch.setattr(_retry, "TRY_TIMEOUT", 0.3)
+        monkeypatch.setattr(retry, "TRY_TIMEOUT", 0.3)
         first = asyncio.create_task(outcome(client, "first"))
         second = asyncio.create_task(outcome(client, "second"))
         await began.wait()

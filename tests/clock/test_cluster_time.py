@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from tocsin_node.cluster_time import (
+from tocsin_node.clock.cluster_time import (
     CONFIRM_MS,
     FRESH_MS,
     PAIR_AGE_MS_MAX,

@@ -7,19 +7,19 @@ import asyncio
 import pytest
 
 from tests.clock.world import NODES, Sim, cluster
-from tests.leader.world import virtual
+from tests.support.leader import virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Schedule, ScheduleKind, release_order
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.fitness import CLOCK_OFF, Standing
+from tocsin_node.fitness import CLOCK_OFF, NodeFitness
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.raft.engine import Fitness, PeerStatus
 
 
-def standing(sim: Sim, node_id: str, tzdata: str = "2026f") -> Standing:
+def standing(sim: Sim, node_id: str, tzdata: str = "2026f") -> NodeFitness:
     """What the node has to say; its engine knows no reasons of its own."""
     member = sim.members[node_id]
-    made = Standing(member.replica, node_id, tzdata=tzdata)
+    made = NodeFitness(member.replica, node_id, tzdata=tzdata)
     member.fitness = lambda: Fitness(tuple(made.unfit()), tzdata)  # type: ignore[attr-defined]
     member.peer_status = lambda: [  # type: ignore[attr-defined]
         PeerStatus(node, True, None, fitness=Fitness((), "2026f"))

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tocsin_node import cluster_time
-from tocsin_node.cluster_time import ClusterTime, Majority, Sample, Source
+from tocsin_node.clock import cluster_time
+from tocsin_node.clock.cluster_time import ClusterTime, Majority, Sample, Source
 
 T0 = 1_800_000_000_000
 HOUR_MS = 3_600_000

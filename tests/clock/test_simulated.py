@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from tests.clock.world import JOB, NODES, Sim, cluster
-from tests.leader.world import T0_MS, freeze, virtual
-from tocsin_node import planner
+from tests.support.leader import T0_MS, freeze, virtual
 from tocsin_node.core.model import Misfire, Outcome, Overlap, Schedule, ScheduleKind
 from tocsin_node.leader import ticker
+from tocsin_node.planning import planner
 from tocsin_node.schedule import load_zone
 
 SIX_HOURS_MS = 6 * 3_600_000

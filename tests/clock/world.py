@@ -1,6 +1,6 @@
 """Three replicas with a ticker each, over one log, each with clocks of its own; hand-driven time.
 
-Steady clocks follow the loop's virtual time (see tests/leader/world.py); each member's wall clock
+Steady clocks follow the loop's virtual time (see tests/support/leader.py); each member's wall clock
 can be set. Heartbeats and clock measurements take no time here; how they behave when they do is in
 test_histories.py. Raft is stood in for by a list: what the leader proposes, all that are up apply.
 """
@@ -13,17 +13,17 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
-from tests.leader.world import CLUSTER, T0_MS, HandClock
-from tocsin_node import planner
+from tests.support.leader import CLUSTER, T0_MS, HandClock
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import parse
 from tocsin_node.core import command as c
+from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import Job, JobSpec, Outcome, Schedule
-from tocsin_node.core.pack import single_commands
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.ticker import Ticker
+from tocsin_node.planning import planner
 from tocsin_node.raft.engine import Engine, NotLeader
 from tocsin_node.replica import Replica
 

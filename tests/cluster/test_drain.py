@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import AsyncClient, Job, RunState
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.test_http import Site, reply
-from tests.cluster.conftest import PATIENCE_S, Cluster
+from tests.support.cluster import PATIENCE_S, Cluster
+from tests.workers.test_http import Site, reply
 from tocsin import Job, Notify, RetryPolicy, RunState
 from tocsin.webhooks import verify
 from tocsin.workers.notify_payload import NotifyPayload, Webhook

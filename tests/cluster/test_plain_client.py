@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.cluster.conftest import PATIENCE_S, Cluster
-from tocsin._cluster_file import endpoints
+from tests.support.cluster import PATIENCE_S, Cluster
+from tocsin._transport.cluster_file import endpoints
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "api.md"
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import SETTINGS, Cluster
-from tocsin_node.demo.scratch import Scratch
+from tests.support.cluster import SETTINGS, Cluster
+from tocsin_node.verify.scratch import Scratch
 
 
 def start(config: Path, node_id: str, *more: str) -> subprocess.CompletedProcess[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 
-from tests.cluster.conftest import Cluster
+from tests.support.cluster import Cluster
 from tocsin import ApiError, AsyncClient, AttemptOutcome, Job, Run, RunState
 from tocsin.workers.shell_payload import ShellPayload
 

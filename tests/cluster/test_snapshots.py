@@ -8,9 +8,9 @@ import socket
 import stat
 from pathlib import Path
 
-from tests.cluster.conftest import SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, Cluster
 from tocsin import ApiError, Job
-from tocsin_node.demo.scratch import Scratch
+from tocsin_node.verify.scratch import Scratch
 
 SMALL_LOG = SETTINGS.replace("raft: {", "raft: {snapshot_every: 1MiB, ")
 JOBS = 120

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from tests.cluster.conftest import Cluster
+from tests.support.cluster import Cluster
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 
 CLIENTS, KILLS = 200, 5

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime, timedelta
 
-from tests.cluster.conftest import Cluster
+from tests.support.cluster import Cluster
 from tocsin import AsyncClient, Every, Job, OverlapPolicy, RunState
 from tocsin.workers.shell_payload import ShellPayload
 

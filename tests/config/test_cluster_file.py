@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tocsin._cluster_file import ClusterFileError, endpoints
+from tocsin._transport.cluster_file import ClusterFileError, endpoints
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from tests.core.conftest import NAME, T0, Machine
-from tocsin_node import planner
-from tocsin_node.core import calendars, wide
+from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.command import Behind, Decision, Plan
 from tocsin_node.core.model import CalendarSpec, Job, JobSpec, Outcome
 from tocsin_node.core.result import Applied, Reason
+from tocsin_node.core.rules import bulk, calendars
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.planning import planner
 
 DAYS = "default/days"
 OTHER = "default/other"
@@ -152,7 +152,7 @@ def test_changing_a_calendar_begins_a_change_of_its_jobs(m: Machine) -> None:
     id_ = set_calendar(m)
     change = m.state.wide[id_]
     assert (change.subject, change.time_ms, change.total) == (DAYS, m.now_ms, 2)
-    held = [job.name for job in m.state.jobs.values() if wide.holding(m.state, job)]
+    held = [job.name for job in m.state.jobs.values() if bulk.holding(m.state, job)]
     assert held == [NAME, "default/b"]
 
 
@@ -172,7 +172,7 @@ def test_until_it_is_reached_a_job_neither_fires_nor_is_edited(m: Machine) -> No
         assert m.refused(command) is Reason.STALE_PLAN, command
     reached: Job = m.done(step(m))
     assert reached.version == m.state.index
-    assert wide.holding(m.state, reached) is None
+    assert bulk.holding(m.state, reached) is None
     named = (NAME, reached.uid, reached.version, reached.mark_time_ms)
     m.done(c.PauseJob(m.request(), *named, "", (), plan))
 
@@ -246,7 +246,7 @@ def test_the_cursor_only_rises_and_an_ended_change_stays_ended(m: Machine) -> No
 def test_only_the_last_ended_changes_are_told_of(
     m: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wide, "ENDED_MAX", 2)
+    monkeypatch.setattr(bulk, "ENDED_MAX", 2)
     set_calendar(m)
     create(m, NAME, DAYS)
     ids = []
@@ -281,7 +281,7 @@ def test_a_snapshot_in_the_middle_of_a_change_goes_on(m: Machine) -> None:
     assert restored._calendar_uses == m.state._calendar_uses
     assert restored.calendar_jobs == m.state.calendar_jobs
     m.state = restored
-    assert wide.holding(restored, restored.jobs[NAME]) is None
+    assert bulk.holding(restored, restored.jobs[NAME]) is None
     m.done(step(m, "default/b"))
     m.done(c.EndWide(id_))
     assert restored.wide[id_].done == 2

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.conftest import Machine
-from tocsin_node import planner
+from tests.support.machine import Machine
 from tocsin_node.core import command as c
-from tocsin_node.core import dependants
 from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, Stage
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import dependants
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.planning import planner
 
 A, B, D = "default/a", "default/b", "default/d"
 

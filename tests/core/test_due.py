@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tests.core.conftest import T0, Machine
-from tocsin_node.core.due import HEAD_STEP, STALE_MIN, Due
+from tests.support.machine import T0, Machine
 from tocsin_node.core.model import SECOND_MS, Job, adjusted
+from tocsin_node.core.store.due import HEAD_STEP, STALE_MIN, Due
 
 YEAR_S = 365 * 86_400
 

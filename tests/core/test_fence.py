@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tests.core.conftest import Machine
+from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.machine import apply_entry
 from tocsin_node.core.model import Fence, Overlap
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import FENCE_ENDS_SPARE, FENCES_DROPPED_MAX
+from tocsin_node.core.store.state import FENCE_ENDS_SPARE, FENCES_DROPPED_MAX
 
 TTL_MS = 60_000
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.conftest import Machine
-from tocsin_node import planner
+from tests.support.machine import Machine
 from tocsin_node.core import command as c
+from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
     AttemptOutcome,
     JobSpec,
@@ -16,10 +16,10 @@ from tocsin_node.core.model import (
     ScheduleKind,
     ScopeKind,
 )
-from tocsin_node.core.pack import pack
 from tocsin_node.core.result import Result
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
 
 EVERY = (Schedule(ScheduleKind.EVERY, every_ms=10_000),)

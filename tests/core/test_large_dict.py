@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from tocsin_node.core.large_dict import keep_hashes
-from tocsin_node.core.state import State
+from tocsin_node.core.store.large_dict import keep_hashes
+from tocsin_node.core.store.state import State
 
 NAMES = [f"default/job-{number}" for number in range(1_000)]
 

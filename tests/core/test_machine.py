@@ -7,14 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.core.conftest import NAME, T0, Machine
-from tocsin_node import planner
-from tocsin_node.audit import audit, open_book
+from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
-from tocsin_node.core import ledger as ledger_module
-from tocsin_node.core import limits, machine
-from tocsin_node.core import state as state_module
-from tocsin_node.core.lease import RETRY_AFTER_MS_MAX
+from tocsin_node.core import machine
 from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
@@ -27,8 +22,14 @@ from tocsin_node.core.model import (
     ScopeKind,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
+from tocsin_node.core.rules import limits
+from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
+from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.sweep import Sweep
+from tocsin_node.core.store import ledger as ledger_module
+from tocsin_node.core.store import state as state_module
+from tocsin_node.planning import planner
+from tocsin_node.planning.audit import audit, open_book
 
 FIRST = f"{NAME}/20270115T080010Z"  # the occurrence ten seconds after T0
 SECOND = f"{NAME}/20270115T080020Z"

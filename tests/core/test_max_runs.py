@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tests.core.conftest import NAME, T0, Machine
-from tocsin_node import planner
+from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import JobSpec, Misfire, Overlap, Schedule, ScheduleKind
+from tocsin_node.planning import planner
 
 
 def update(m: Machine, spec: JobSpec) -> None:

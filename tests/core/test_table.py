@@ -15,9 +15,8 @@ from typing import Any, get_args
 import pytest
 from msgspec.structs import replace
 
-from tests.core.conftest import NAME, T0, Machine
 from tests.core.test_machine import FIRST, SECOND
-from tocsin_node import planner
+from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     AttemptOutcome,
@@ -34,6 +33,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
+from tocsin_node.planning import planner
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "transitions.md"
 DEADLINE_MS = 3_600_000

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from tocsin import Client, Run, RunState
-from tocsin_node.demo.scratch import Scratch
+from tocsin_node.verify.scratch import Scratch
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.conftest import running
-from tocsin._cluster_file import endpoints
+from tests.support.cluster import running
+from tocsin._transport.cluster_file import endpoints
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.leader.world import JOB, Node, together, virtual
+from tests.support.leader import JOB, Node, together, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Run, ScopeKind
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.leader.dispatcher import AHEAD_MAX
+from tocsin_node.leader.dispatch.dispatcher import AHEAD_MAX
 
 
 def trigger(node: Node, name: str = JOB, payload: bytes | None = None) -> c.TriggerJob:

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from tests.leader.world import JOB, Node, together, until, virtual
+from tests.support.leader import JOB, Node, together, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
+from tocsin_node.core.batch import pack, single_commands
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
-from tocsin_node.core.pack import pack, single_commands
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.leader import dispatcher
-from tocsin_node.leader.dispatcher import FRAME_BYTES_MAX
+from tocsin_node.leader.dispatch import dispatcher
+from tocsin_node.leader.dispatch.dispatcher import FRAME_BYTES_MAX
 from tocsin_node.schedule import jitter_ms
 
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
-from tests.leader.world import Node, until, virtual
+from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
-from tocsin_node.admission import Refusal
-from tocsin_node.api._drains import ANSWER_WITHIN_S, RETURN_WITHIN_MS
+from tocsin_node.admission import RequestError
+from tocsin_node.service.workers._drains import ANSWER_WITHIN_S, RETURN_WITHIN_MS
 
 SETTLED_S = RETURN_WITHIN_MS / 1_000
 
@@ -84,7 +84,7 @@ async def test_a_worker_that_drains_is_told_of_an_earlier_deadline_and_of_no_lat
 async def test_a_deadline_that_is_none_is_refused() -> None:
     async with Node() as node:
         for wrong in (Duration(seconds=-1), Duration(seconds=366 * 86_400), Duration(nanos=-5)):
-            with pytest.raises(Refusal) as refused:
+            with pytest.raises(RequestError) as refused:
                 await ask(node, deadline=wrong)
             assert [fault.field for fault in refused.value.violations] == ["deadline"]
 
@@ -97,7 +97,7 @@ async def test_a_worker_that_does_not_answer_is_told_of_and_one_that_redials_is_
         worker = node.worker()
         await worker.greet()
         began = asyncio.get_running_loop().time()
-        with pytest.raises(Refusal) as refused:
+        with pytest.raises(RequestError) as refused:
             await ask(node)
         assert refused.value.reason == "WORKER_SILENT"
         assert asyncio.get_running_loop().time() - began == pytest.approx(ANSWER_WITHIN_S)
@@ -115,14 +115,14 @@ async def test_a_worker_that_does_not_answer_is_told_of_and_one_that_redials_is_
 @virtual
 async def test_a_new_leader_calls_no_worker_unknown_before_they_can_have_returned() -> None:
     async with Node() as node:
-        with pytest.raises(Refusal) as early:
+        with pytest.raises(RequestError) as early:
             await ask(node)
         assert early.value.reason == "LEADER_NOT_READY"
         await asyncio.sleep(SETTLED_S)
-        with pytest.raises(Refusal) as late:
+        with pytest.raises(RequestError) as late:
             await ask(node)
         assert late.value.reason == "WORKER_NOT_FOUND"
-        with pytest.raises(Refusal) as bad:
+        with pytest.raises(RequestError) as bad:
             await ask(node, "", reason="x" * 257)
         assert {fault.field for fault in bad.value.violations} == {"worker_id", "reason"}
 
@@ -169,7 +169,7 @@ async def test_workers_are_listed_page_by_page_with_the_lost_ones_in_their_place
         assert len(whole.workers) == 7
         assert not whole.next_page_token
         for bad in ({"page_size": 1001}, {"page_token": "x"}):
-            with pytest.raises(Refusal):
+            with pytest.raises(RequestError):
                 await node.service.ListWorkers(worker_pb2.ListWorkersRequest(**bad), None)
 
 
@@ -179,7 +179,7 @@ async def test_a_process_that_was_frozen_when_it_was_asked_drains_when_it_is_bac
         frozen = node.worker(instance_id="1")
         await frozen.greet()
         frozen.fall_silent()
-        with pytest.raises(Refusal) as refused:
+        with pytest.raises(RequestError) as refused:
             await ask(node, reason="kernel update")
         assert refused.value.reason == "WORKER_SILENT"
         await until(lambda: node.dispatcher.workers() == [])

@@ -14,11 +14,11 @@ import random
 
 import pytest
 
-from tests.leader.world import Node, until, virtual
+from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, Schedule, ScheduleKind, ScopeKind
-from tocsin_node.leader import dispatcher
+from tocsin_node.leader.dispatch import dispatcher
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown
 from tocsin_node.replica import Refused
 

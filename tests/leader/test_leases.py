@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.leader.world import Node, WorkerStream, freeze, keep, until, virtual
+from tests.support.leader import Node, WorkerStream, freeze, keep, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, RetryPolicy, RunState

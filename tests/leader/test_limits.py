@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.leader.world import JOB, Node, WorkerStream, until, virtual
+from tests.support.leader import JOB, Node, WorkerStream, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RunState, ScopeKind

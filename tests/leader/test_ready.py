@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from tests.core.conftest import Machine
-from tocsin_node.leader import ready
-from tocsin_node.leader.ready import AGING_MS, ReadyOrder
+from tests.support.machine import Machine
+from tocsin_node.leader.dispatch import ready
+from tocsin_node.leader.dispatch.ready import AGING_MS, ReadyOrder
 
 KEY = ("default", "h")
 JOB = Machine().create()

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.leader.world import Node, until, virtual
+from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import AttemptOutcome, RunState
 from tocsin_node.raft.errors import DiskFull

@@ -9,14 +9,14 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.leader.world import Node, WorkerStream, freeze, keep, until, virtual
+from tests.support.leader import Node, WorkerStream, freeze, keep, until, virtual
 from tocsin.v1 import worker_pb2, worker_pb2_grpc
-from tocsin_node.admission import Refusal
-from tocsin_node.api import worker as api_worker
-from tocsin_node.api._forward import Edge
-from tocsin_node.api.worker import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
+from tocsin_node.admission import RequestError
+from tocsin_node.api._forward import RoutingInterceptor
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, RunState
+from tocsin_node.service.workers import service as api_worker
+from tocsin_node.service.workers.service import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
 
 Item = worker_pb2.Completions.Item
 
@@ -143,7 +143,7 @@ def test_a_bad_hello_is_refused_by_field(changes: dict[str, Any], field: str) ->
         async with Node() as node:
             worker = node.worker(**changes)
             worker.send(hello=worker.hello)
-            with pytest.raises(Refusal) as caught:
+            with pytest.raises(RequestError) as caught:
                 await worker.call
             assert caught.value.reason == "FIELD_INVALID"
             assert [violation.field for violation in caught.value.violations] == [field]
@@ -157,10 +157,10 @@ async def test_the_first_frame_must_be_hello_and_come_soon() -> None:
     async with Node() as node:
         hasty = node.worker()
         hasty.send(credit=worker_pb2.Credit(slots=1))
-        with pytest.raises(Refusal, match="hello"):
+        with pytest.raises(RequestError, match="hello"):
             await hasty.call
         mute = node.worker()
-        with pytest.raises(Refusal, match="Hello"):
+        with pytest.raises(RequestError, match="Hello"):
             await mute.call
 
 
@@ -377,7 +377,7 @@ async def test_a_worker_that_does_not_read_loses_its_session() -> None:
             worker.beat()
             await asyncio.sleep(0.003)
         await until(worker.call.done)
-        with pytest.raises(Refusal, match="does not read"):
+        with pytest.raises(RequestError, match="does not read"):
             await worker.call
         assert node.dispatcher.workers() == []
 
@@ -489,7 +489,7 @@ def test_a_report_with_an_open_outcome_is_not_acknowledged_before_it_is_known(fa
             worker, lease = await assigned(node)
             node.engine.faults.extend([fault, fault])
             worker.send(completions=worker_pb2.Completions(seq=9, items=[Item(lease=lease)]))
-            with pytest.raises(Refusal):
+            with pytest.raises(RequestError):
                 await worker.next("completion_acks")
             again = node.worker(held=[lease])
             await again.greet()
@@ -563,7 +563,7 @@ def test_a_frame_that_breaks_the_rules_ends_the_session(frame: dict[str, Any]) -
             worker = node.worker()
             await worker.greet()
             worker.send(**frame)
-            with pytest.raises(Refusal) as caught:
+            with pytest.raises(RequestError) as caught:
                 await worker.call
             assert caught.value.reason == "FIELD_INVALID"
 
@@ -594,7 +594,7 @@ def test_a_session_of_which_a_part_fails_ends_and_says_so(
                 )
             else:
                 monkeypatch.setattr(api_worker._Stream, "_send", lambda self, frame, size=0: 1 / 0)
-            with pytest.raises(Refusal) as caught:
+            with pytest.raises(RequestError) as caught:
                 await worker.call
             assert caught.value.reason == "INTERNAL"
             assert "failed, which is a bug" in caplog.text
@@ -745,7 +745,7 @@ async def test_a_session_over_grpc_works_and_is_cut_off_when_the_worker_does_not
 ) -> None:
     monkeypatch.setattr(api_worker, "SILENT_PULSES_MAX", 4)
     async with Node() as node:
-        edge = Edge(Standing(node), node.replica.config.api_addresses())
+        edge = RoutingInterceptor(Standing(node), node.replica.config.api_addresses())
         server = grpc.aio.server(interceptors=[edge])
         worker_pb2_grpc.add_WorkerServiceServicer_to_server(node.service, server)
         port = server.add_insecure_port("127.0.0.1:0")
@@ -961,7 +961,7 @@ async def test_a_worker_with_more_open_checkpoints_than_leases_is_refused() -> N
         ]
         for start in range(0, len(leases), 1_000):
             save(worker, 1, *leases[start : start + 1_000], data=b"x")
-        with pytest.raises(Refusal, match="checkpoints"):
+        with pytest.raises(RequestError, match="checkpoints"):
             await worker.next("checkpoint_acks")
 
 
@@ -987,5 +987,5 @@ async def test_a_worker_is_not_silent_while_its_frames_wait_to_be_read() -> None
 async def test_a_checkpoint_that_is_too_large_ends_the_session() -> None:
     async with Node() as node:
         worker, lease = await assigned(node)
-        with pytest.raises(Refusal, match=r"checkpoints\.items\.data"):
+        with pytest.raises(RequestError, match=r"checkpoints\.items\.data"):
             await saved(worker, lease, bytes(16 * 1024 + 1))

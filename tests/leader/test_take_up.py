@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from tests.leader.world import JOB, Node, freeze, until, virtual
+from tests.support.leader import JOB, Node, freeze, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, Schedule, ScheduleKind
-from tocsin_node.leader import dispatcher
+from tocsin_node.leader.dispatch import dispatcher
 
 RUNS = 2_000
 LOOKS_MAX = 1_000  # between two turns of the event loop, by all loops together

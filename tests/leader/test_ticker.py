@@ -9,13 +9,13 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from tests.leader.world import JOB, T0_MS, Node, VirtualLoop, until, virtual
-from tocsin_node import planner
+from tests.support.leader import JOB, T0_MS, Node, VirtualLoop, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Job, Misfire, Outcome, Overlap, Schedule, ScheduleKind, adjusted
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.leader import ticker
 from tocsin_node.leader.ticker import Ticker
+from tocsin_node.planning import planner
 
 HOUR_S = 3_600
 

@@ -8,12 +8,12 @@ from typing import ClassVar
 import msgspec
 import pytest
 
-from tests.leader.world import Node, until, virtual
+from tests.support.leader import Node, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.result import Reason
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.raft.engine import PeerStatus
 from tocsin_node.replica import Refused

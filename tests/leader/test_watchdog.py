@@ -7,11 +7,11 @@ import logging
 
 import pytest
 
-from tests.leader.world import JOB, T0_MS, Node, until, virtual
+from tests.support.leader import JOB, T0_MS, Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
-from tocsin_node.core import notices
 from tocsin_node.core.model import EventKind, Notify, RetryPolicy
+from tocsin_node.core.rules import notifications
 
 
 def alert_ms(node: Node) -> int | None:
@@ -128,7 +128,7 @@ def test_dropped_events_are_told_at_first_and_when_they_have_doubled(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level(logging.WARNING, "tocsin_node.leader.watchdog")
-    monkeypatch.setattr(notices, "WAITING_MAX", 0)
+    monkeypatch.setattr(notifications, "WAITING_MAX", 0)
 
     @virtual
     async def play() -> None:

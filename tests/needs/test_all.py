@@ -26,8 +26,8 @@ NEEDS = {
     "what falls into downtime is lost, or a single time that is just past": (
         "tests.clock.test_simulated:"
         "test_an_outage_of_the_whole_cluster_leaves_the_exact_runs_of_its_misfire_policy",
-        "tests.planner.test_planner:test_times_that_are_past_at_creation_run_at_once_as_one",
-        "tests.planner.test_planner:test_a_time_just_past_is_not_late",
+        "tests.planning.test_planner:test_times_that_are_past_at_creation_run_at_once_as_one",
+        "tests.planning.test_planner:test_a_time_just_past_is_not_late",
     ),
     "a second late, and the run is discarded": (
         "tests.clock.test_simulated:"

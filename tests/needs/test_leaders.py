@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.leader.world import T0_MS, Node, until, virtual
+from tests.support.leader import T0_MS, Node, until, virtual
 from tocsin import Context, Cron, Every, Job, OverlapPolicy, RunState, Worker
 from tocsin.testing import Cluster
-from tocsin_node.audit import audit, open_book
 from tocsin_node.core.model import Outcome, Overlap
+from tocsin_node.planning.audit import audit, open_book
 from tocsin_node.raft.engine import NotLeader
 
 START = datetime(2026, 11, 29, 7, 0, tzinfo=UTC)

@@ -6,8 +6,8 @@ import signal
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 
-from tests.cluster.conftest import Cluster, three
 from tests.cluster.test_survival import check_no_gap, job, succeeded
+from tests.support.cluster import Cluster, three
 
 __all__ = ["three"]
 

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from tests.core.conftest import Machine, m
-from tests.leader.world import Node, keep, virtual
+from tests.support.leader import Node, keep, virtual
+from tests.support.machine import Machine, m
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, Run, RunState

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import SETTINGS, Cluster
 from tests.cluster.test_survival import check_no_gap, job, succeeded
+from tests.support.cluster import SETTINGS, Cluster
 from tocsin import AsyncClient, At, FailedPrecondition, Job
-from tocsin_node.demo.scratch import Scratch
 from tocsin_node.verify.preload import Orders, build
+from tocsin_node.verify.scratch import Scratch
 
 SIX_HOURS_S = 6 * 3600
 NODES = ("n1", "n2", "n3")

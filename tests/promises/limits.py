@@ -6,8 +6,8 @@ import asyncio
 from collections import Counter
 from typing import Any
 
-from tests.core.conftest import NAME, T0, Machine
-from tests.leader.world import Node, WorkerStream, virtual
+from tests.support.leader import Node, WorkerStream, virtual
+from tests.support.machine import NAME, T0, Machine
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
@@ -20,8 +20,8 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.result import Applied, Reason
+from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.sweep import Sweep
 
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 

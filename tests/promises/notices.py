@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from tests.core.conftest import Machine
-from tests.core.test_notices import ALL, JOB, SUB, end, subscribe, told
+from tests.core.test_notifications import ALL, JOB, SUB, end, subscribe, told
+from tests.support.machine import Machine
 from tocsin import Context, Job, Notify, RunState, Worker
 from tocsin.testing import Cluster
-from tocsin_node.core import notices
 from tocsin_node.core.model import EventKind
 from tocsin_node.core.model import RunState as CoreState
+from tocsin_node.core.rules import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 
 
@@ -70,8 +70,8 @@ def test_events_over_the_bound_of_a_subscription_are_counted_and_never_dropped_i
 ) -> None:
     m.create(JOB, every_s=0)
     subscribe(m)
-    for _ in range(notices.WAITING_MAX + 5):
+    for _ in range(notifications.WAITING_MAX + 5):
         end(m, well=False)
-    assert len(told(m)) == notices.WAITING_MAX == 1_000
+    assert len(told(m)) == notifications.WAITING_MAX == 1_000
     assert m.state.dropped_events[SUB].count == 5
     assert restore(snapshot(m.state)).dropped_events[SUB].count == 5

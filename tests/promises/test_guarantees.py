@@ -12,14 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import Cluster, three
-from tests.core.conftest import NAME, T0, Machine, m
 from tests.core.test_machine import FIRST, SECOND
 from tests.leader.test_leases import (
     test_a_frozen_leader_does_not_expire_the_world_when_it_wakes,
     test_leaders_that_change_every_12_s_do_not_keep_a_dead_worker_s_lease_alive,
 )
-from tests.leader.world import Node, virtual
 from tests.promises.clocks import (
     bent,
     test_one_wall_clock_that_is_set_by_hours_fires_nothing_early_and_repeats_nothing,
@@ -45,16 +42,18 @@ from tests.promises.zones import (
     test_an_update_of_tzdata_moves_nothing_before_it_is_applied,
 )
 from tests.properties.test_histories import play
-from tests.raft.conftest import new_cluster
 from tests.raft.test_rejoin import (
     test_a_node_whose_disk_was_lost_has_no_vote_until_it_holds_again_what_it_had_acknowledged,
 )
+from tests.support.cluster import Cluster, three
+from tests.support.leader import Node, virtual
+from tests.support.machine import NAME, T0, Machine, m
+from tests.support.raft import new_cluster
 from tests.testing.test_backfill import (
     test_a_backfill_runs_what_never_ran_once_and_goes_on_under_the_next_leader,
 )
 from tocsin import Every, Job, RunState
 from tocsin.workers.shell_payload import ShellPayload
-from tocsin_node.audit import FaultKind, audit, open_book
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     After,
@@ -70,9 +69,10 @@ from tocsin_node.core.model import (
 from tocsin_node.core.model import RunState as CoreState
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import capture, restore_chunks
-from tocsin_node.explain import explain
-from tocsin_node.raft import backup
-from tocsin_node.raft.snapshot import SnapshotStore
+from tocsin_node.planning.audit import FaultKind, audit, open_book
+from tocsin_node.planning.explain import explain
+from tocsin_node.raft.storage import backup
+from tocsin_node.raft.storage.snapshot import SnapshotStore
 
 # Fixtures, and promises that are shown where clocks and lease time are tested.
 __all__ = [

@@ -9,8 +9,6 @@ from msgspec.structs import replace
 
 from tests.properties.test_tzdata import History
 from tests.properties.tzif import OneChange
-from tocsin_node import planner
-from tocsin_node.audit import FaultKind, audit, open_book
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.model import (
@@ -23,8 +21,10 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.core.state import State
-from tocsin_node.core.zones import with_rules
+from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
+from tocsin_node.planning.audit import FaultKind, audit, open_book
 from tocsin_node.schedule import keep_rules
 
 ZONE = "Europe/Berlin"

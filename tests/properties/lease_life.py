@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from tests.leader.world import JOB, Node, virtual
+from tests.support.leader import JOB, Node, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, Run
 from tocsin_node.core.result import Applied

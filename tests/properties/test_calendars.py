@@ -15,11 +15,9 @@ from dataclasses import dataclass, field
 import pytest
 from msgspec.structs import replace
 
-from tests.properties.test_mutations import Mutation, put_in
-from tocsin_node import planner
-from tocsin_node.audit import audit, open_book
+from tests.mutation.test_core import Mutation, put_in
 from tocsin_node.core import command as c
-from tocsin_node.core import jobs, machine, occurrences, wide
+from tocsin_node.core import machine
 from tocsin_node.core.model import (
     CalendarSpec,
     Dates,
@@ -35,9 +33,12 @@ from tocsin_node.core.model import (
     Window,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
+from tocsin_node.core.rules import bulk, jobs, occurrences
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
-from tocsin_node.excluded import EXCLUDED
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
+from tocsin_node.planning.audit import audit, open_book
+from tocsin_node.planning.exclusions import EXCLUDED
 from tocsin_node.schedule import Timetable, exclusion_of
 
 START_MS = 1_780_000_000_000  # a Thursday
@@ -143,7 +144,7 @@ class Life:
             waiting = [
                 job
                 for job in self.state.jobs.values()
-                if (held := wide.holding(self.state, job)) is not None and held.id == change.id
+                if (held := bulk.holding(self.state, job)) is not None and held.id == change.id
             ]
             for job in self.random.sample(waiting, self.random.randrange(len(waiting) + 1)):
                 self.replan(job)
@@ -198,7 +199,7 @@ class Life:
                 calendars=self.state.calendars_of(spec),
             )
             command = c.UpdateJob(self.request(), *named, spec, decisions, plan)
-        held = wide.holding(self.state, job) is not None
+        held = bulk.holding(self.state, job) is not None
         (result,) = self.apply(command)
         assert isinstance(result, Applied) is not held, f"seed {self.seed}: {command}"
         if held:
@@ -368,19 +369,19 @@ MUTATIONS = (
     ),
     Mutation(
         "a change takes in what came due before it",
-        wide.settle_until_ms,
+        bulk.settle_until_ms,
         "max(change.time_ms, job.mark_time_ms)",
         "job.mark_time_ms",
     ),
     Mutation(
         "a job is settled past the planning instant",
-        wide.settle_until_ms,
+        bulk.settle_until_ms,
         "max(change.time_ms, job.mark_time_ms)",
         "max(change.time_ms + 60_000, job.mark_time_ms)",
     ),
     Mutation(
         "a job comes out under the wrong version of a calendar",
-        wide.calendars_after,
+        bulk.calendars_after,
         "change.id if name == change.subject else version",
         "change.id",
     ),

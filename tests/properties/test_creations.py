@@ -1,4 +1,4 @@
-"""Many new jobs at once and one by one: what core/creations.py does is what core/jobs.py does.
+"""Many new jobs at once and one by one: what creations.py does is what core/rules/jobs.py does.
 
 The batches are made as a leader makes them, and meet a state that may have moved on since.
 """
@@ -12,10 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.properties.test_histories import indexes
-from tocsin_node import planner
-from tocsin_node.api._creating import Shapes, Wanted
 from tocsin_node.core import command as c
-from tocsin_node.core import jobs, machine
+from tocsin_node.core import machine
 from tocsin_node.core.model import (
     After,
     Condition,
@@ -28,10 +26,13 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.result import Applied, Rejected, Result
+from tocsin_node.core.rules import jobs
+from tocsin_node.core.rules.zones import with_rules
 from tocsin_node.core.snapshot import snapshot
-from tocsin_node.core.state import State
-from tocsin_node.core.zones import with_rules
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
 from tocsin_node.schedule import use_packaged_zones
+from tocsin_node.service.jobs._creating import Shapes, Wanted
 
 NOW_MS = 1_800_000_000_000
 NOBODY = c.RequestKey("", b"")

@@ -17,11 +17,11 @@ import pytest
 from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
 from tocsin_node.core import snapshot as snapshot_module
+from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState
-from tocsin_node.core.pack import single_commands
-from tocsin_node.core.runs import LAPSED
+from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
 from tocsin_node.replica import apply_payloads
 
 STEPS = 400

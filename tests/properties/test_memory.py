@@ -14,13 +14,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.core.conftest import Machine
+from tests.support.machine import Machine
 from tocsin_node.core import command as c
-from tocsin_node.core import ledger, state
-from tocsin_node.core.book import Book, Finished
-from tocsin_node.core.due import Due
 from tocsin_node.core.model import Limits, Overlap, ScopeKind
-from tocsin_node.core.state import State
+from tocsin_node.core.store import ledger, state
+from tocsin_node.core.store.book import Book, Finished
+from tocsin_node.core.store.due import Due
+from tocsin_node.core.store.state import State
 
 JOBS = [f"default/j{number}" for number in range(6)]
 LIMITS = replace(

@@ -17,8 +17,6 @@ from dataclasses import dataclass, field
 import pytest
 
 from tests.properties.tzif import OneChange
-from tocsin_node import planner
-from tocsin_node.audit import audit, open_book
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.model import (
@@ -32,9 +30,11 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.result import Applied, Rejected
+from tocsin_node.core.rules.zones import with_rules
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
-from tocsin_node.core.zones import with_rules
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
+from tocsin_node.planning.audit import audit, open_book
 from tocsin_node.schedule import keep_rules, parse_cron
 
 START_S = 1_780_012_800  # midnight of a Friday, UTC

@@ -1,4 +1,4 @@
-"""Many runs at a time and one by one: what core/usual.py does is what core/runs.py does.
+"""Many runs at a time and one by one: what usual.py does is what core/rules/runs.py does.
 
 Most jobs here have nothing that would hand their runs back, which is rare in the other histories.
 """
@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from tests.properties.test_histories import indexes
-from tocsin_node import planner
 from tocsin_node.core import command as c
-from tocsin_node.core import machine, occurrences
+from tocsin_node.core import machine
+from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
     After,
     AttemptOutcome,
@@ -31,9 +31,10 @@ from tocsin_node.core.model import (
     ScopeKind,
     utc_name,
 )
-from tocsin_node.core.pack import pack
+from tocsin_node.core.rules import occurrences
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.state import State
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, apply_payloads
 
 _T = TypeVar("_T")

@@ -15,17 +15,15 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from tocsin_node import planner
-from tocsin_node.audit import audit, open_book
 from tocsin_node.core import command as c
-from tocsin_node.core import lease, machine
+from tocsin_node.core import machine
+from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
     FINAL_STATES,
     After,
     AttemptOutcome,
     Cause,
     Condition,
-    Gate,
     Job,
     JobSpec,
     Limits,
@@ -41,12 +39,15 @@ from tocsin_node.core.model import (
     ScheduleKind,
     Scope,
     ScopeKind,
+    ScopeLimits,
 )
-from tocsin_node.core.pack import pack
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.runs import DEADLINE, LAPSED
-from tocsin_node.core.state import State
-from tocsin_node.core.sweep import Sweep
+from tocsin_node.core.rules import lease
+from tocsin_node.core.rules.runs import DEADLINE, LAPSED
+from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
+from tocsin_node.planning.audit import audit, open_book
 from tocsin_node.schedule import Timetable
 
 START_MS = 1_780_000_000_000
@@ -691,7 +692,7 @@ class World:
                     assert not gate.paused, f"{run.name} was granted, and {scope} is paused"
                     self.check_rate(gate)
 
-    def check_rate(self, gate: Gate) -> None:
+    def check_rate(self, gate: ScopeLimits) -> None:
         """Between any two grants there was time for all that lie between, but for the burst."""
         key = (gate.kind, gate.name, gate.version)
         times = self.grant_times.setdefault(key, [])

@@ -27,7 +27,7 @@ from tocsin_node.raft.engine import (
     UnsupportedCore,
     WrongDataDir,
 )
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage.journal import Journal
 
 
 async def test_results_come_in_order_with_the_index_and_stamp_of_their_entry(new_cluster):

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.errors import JournalDamaged, JournalFailed
-from tocsin_node.raft.journal import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Base, Journal
+from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.raft.storage.journal import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Base, Journal
 
 SEGMENT = 4096
 

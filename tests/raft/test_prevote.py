@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tocsin_node.raft._prevote import PreVote
-from tocsin_node.raft._rounds import Rounds
+from tocsin_node.raft._read_index import Rounds
 
 
 @dataclass(frozen=True)

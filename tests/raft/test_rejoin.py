@@ -8,10 +8,10 @@ import shutil
 
 import pytest
 
+from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
-from tocsin_node.raft._rounds import Rounds
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown, StartRefused, WrongDataDir
-from tocsin_node.raft.journal import Journal, is_untouched
+from tocsin_node.raft.storage.journal import Journal, is_untouched
 from tocsin_node.raft.transport import PeerNode, Refusal
 
 

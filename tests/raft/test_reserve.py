@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from tocsin_node.raft import engine
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.engine import DiskFull
-from tocsin_node.raft.journal import SPARE_NAME, Journal
-from tocsin_node.raft.reserve import RESERVE_NAME, DiskReserve
+from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.raft.storage.journal import SPARE_NAME, Journal
+from tocsin_node.raft.storage.reserve import RESERVE_NAME, DiskReserve
 
 
 @pytest.fixture(autouse=True)

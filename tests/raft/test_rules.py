@@ -8,7 +8,7 @@ import pytest
 
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.errors import LogConflict
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage.journal import Journal
 
 
 class RecordingCore:

@@ -11,10 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.raft.conftest import DEADLINE_S, Member
+from tests.support.raft import DEADLINE_S, Member
 from tocsin_node.raft import _snapshots
 from tocsin_node.raft._snapshots import BEHIND_MAX, WINDOW_BYTES
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.engine import (
     JournalDamaged,
     OutcomeUnknown,
@@ -23,8 +22,9 @@ from tocsin_node.raft.engine import (
     WrongDataDir,
 )
 from tocsin_node.raft.errors import StateDiverged
-from tocsin_node.raft.journal import Base, Journal
-from tocsin_node.raft.snapshot import SnapshotStore
+from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.snapshot import SnapshotStore
 
 CHUNKS = [b"first" * 20, b"", b"x" * 300]
 

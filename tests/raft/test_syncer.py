@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from tocsin_node.raft import syncer as syncer_module
 from tocsin_node.raft.engine import JournalFailed, OutcomeUnknown
-from tocsin_node.raft.syncer import ProcessSyncer
+from tocsin_node.raft.storage import syncer as syncer_module
+from tocsin_node.raft.storage.syncer import ProcessSyncer
 
 
 def test_the_helper_syncs_the_file_it_was_given_last(tmp_path):

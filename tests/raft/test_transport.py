@@ -23,8 +23,8 @@ from tocsin_node.raft import _frames
 from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
 from tocsin_node.raft._poller import LoopPoller
-from tocsin_node.raft.datadir import DataDir, Incarnation
 from tocsin_node.raft.errors import WrongDataDir
+from tocsin_node.raft.storage.datadir import DataDir, Incarnation
 from tocsin_node.raft.transport import (
     Identity,
     PeerNode,

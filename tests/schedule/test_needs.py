@@ -13,8 +13,8 @@ from importlib import resources
 
 import pytest
 
-from tocsin_node import planner
 from tocsin_node.core.model import JobSpec, Schedule, ScheduleKind
+from tocsin_node.planning import planner
 from tocsin_node.schedule import FOLD_RULES, GAP_RULES, load_zone, next_fires
 from tocsin_node.schedule.zone import Segment, Zone
 

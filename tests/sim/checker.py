@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from tocsin_node.raft.journal import Journal, LogEntry
+from tocsin_node.raft.storage.journal import Journal, LogEntry
 
 Log = list[LogEntry]
 

@@ -23,10 +23,10 @@ from tests.sim.links import Network, SimLinks, Weather
 from tests.sim.loop import Process, World
 from tocsin_node.raft import _core, _snapshots
 from tocsin_node.raft import engine as engine_module
-from tocsin_node.raft import journal as journal_module
-from tocsin_node.raft.datadir import JOURNAL_NAME
 from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage import journal as journal_module
+from tocsin_node.raft.storage.datadir import JOURNAL_NAME
+from tocsin_node.raft.storage.journal import Journal
 
 # Everything small, so that a short history meets every boundary: segments and snapshots end, and
 # what a follower lacks takes several messages.

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.sim.loop import Crashed, Process, World
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.errors import JournalFailed
+from tocsin_node.raft.storage.disk import Disk
 
 SECTOR_BYTES = 512
 

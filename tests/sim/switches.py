@@ -11,7 +11,7 @@ from tocsin_node.raft import _core
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.engine import Engine
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage.journal import Journal
 
 _ack = MessageRules._ack
 _open = Journal.open.__func__  # type: ignore[attr-defined]

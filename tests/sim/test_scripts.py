@@ -15,8 +15,8 @@ import pytest
 from tests.sim.cluster import OPTIONS, Cluster, simulated
 from tests.sim.hands import Hands, ours, stock
 from tests.sim.switches import broken
-from tocsin_node.raft import snapshot as snapshot_module
-from tocsin_node.raft.journal import Base, Journal
+from tocsin_node.raft.storage import snapshot as snapshot_module
+from tocsin_node.raft.storage.journal import Base, Journal
 
 
 def step_down(hands: Hands, leader: str, other: str) -> None:

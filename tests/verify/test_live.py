@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from tocsin import Client, Job
-from tocsin._cluster_file import endpoints
-from tocsin_node.demo.scratch import Scratch
+from tocsin._transport.cluster_file import endpoints
+from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 300
 LEADER_WITHIN_S = 60

@@ -13,11 +13,11 @@ import pytest
 from rich.console import Console
 
 from tests.verify.toy import Toy
-from tocsin_node.verify import picture, report, tell
+from tocsin_node.verify import picture, report, runner
+from tocsin_node.verify.checker import RULES, Broken, Verdict, judge
 from tocsin_node.verify.drill import Held, Led
 from tocsin_node.verify.figures import Figures, figures, gaps_by_fault
 from tocsin_node.verify.history import History
-from tocsin_node.verify.judge import RULES, Broken, Verdict, judge
 from tocsin_node.verify.scenarios import SCENARIOS
 
 
@@ -43,7 +43,7 @@ def test_the_tables_fit_eighty_columns_whatever_the_scenario() -> None:
         for seed in (1, 2, 3)
     ]
     written = io.StringIO()
-    tell.show(drills, Console(file=written, width=80))
+    runner.show(drills, Console(file=written, width=80))
     lines = written.getvalue().splitlines()
     assert max(len(line) for line in lines if not line.startswith("holds")) <= 80
     assert len([line for line in lines if line.startswith("holds")]) == len(RULES)
@@ -131,8 +131,8 @@ def test_what_this_machine_cannot_do_is_skipped_counted_and_no_success(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
-    monkeypatch.setattr(tell, "SCENARIOS", {**SCENARIOS, "brief": lacking})
-    assert tell.main(["--scenario", "brief", "--seed", "1"]) == 1
+    monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})
+    assert runner.main(["--scenario", "brief", "--seed", "1"]) == 1
     said = capsys.readouterr()
     found = json.loads(said.out)
     assert found["skipped"] == ["brief, seed 1: there is no such thing"]
@@ -145,20 +145,20 @@ def test_minutes_go_on_with_new_seeds_until_they_are_over(
 ) -> None:
     asked: list[tuple[str, int]] = []
 
-    def hold(task: tell.Task) -> Held:
+    def hold(task: runner.Task) -> Held:
         if len(asked) == 3:
             raise KeyboardInterrupt
         asked.append((task.name, task.seed))
         return _held(task.name, task.seed)
 
-    monkeypatch.setattr(tell, "_hold", hold)
+    monkeypatch.setattr(runner, "_hold", hold)
     which = ["--scenario", "brief", "--scenario", "flood", "--seed", "7"]
-    assert tell.main([*which, "--minutes", "60"]) == 0
+    assert runner.main([*which, "--minutes", "60"]) == 0
     assert asked == [("brief", 7), ("flood", 7), ("brief", 8)]
     assert json.loads(capsys.readouterr().out)["drills"] == 3
 
 
 def test_minutes_end_at_once_if_nothing_can_be_held(monkeypatch: pytest.MonkeyPatch) -> None:
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
-    monkeypatch.setattr(tell, "SCENARIOS", {**SCENARIOS, "brief": lacking})
-    assert tell.main(["--scenario", "brief", "--minutes", "60"]) == 1
+    monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})
+    assert runner.main(["--scenario", "brief", "--minutes", "60"]) == 1

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from tocsin import errors
-from tocsin._cluster_file import ClusterFileError
+from tocsin._transport.cluster_file import ClusterFileError
 
 Value = TypeVar("Value")
 

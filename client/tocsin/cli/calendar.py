@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin._calendar_file import read_calendar
+from tocsin._specs.calendar_file import read_calendar
 from tocsin.calendar import Calendar, CalendarDates, CalendarPreview, CalendarWindow
 from tocsin.cli import _complete, _output
 from tocsin.cli._duration import BOUND, shown_instant

@@ -82,5 +82,5 @@ def verify(
     arguments += [f"--namespace={namespace}"] if namespace else []
     arguments += [f"--json={json_file}"] if json_file else []
     arguments += [f"--html={html_file}"] if html_file else []
-    main = importlib.import_module("tocsin_node.verify.tell").main
+    main = importlib.import_module("tocsin_node.verify.runner").main
     ctx.exit(main([*arguments, f"--seeds={seeds}", f"--at-once={at_once}"]))

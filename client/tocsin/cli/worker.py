@@ -476,6 +476,6 @@ def _state(worker: WorkerInfo) -> str:
 
 def _check_target(settings: Settings) -> None:
     """Raises ConfigError, where the worker itself would end the process without our hint."""
-    from tocsin._channel import resolve  # noqa: PLC0415 - needs grpc
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
 
     resolve(settings.target)

@@ -21,12 +21,12 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from tocsin._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.fencing import http_headers
 from tocsin.worker import Worker
+from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
 from tocsin.workers._addresses import AddressPolicy, AddressRefused, resolved
 from tocsin.workers.http_payload import HANDLER, HttpPayload, HttpPayloadError, check_url, filled
 

@@ -16,11 +16,11 @@ from datetime import UTC, datetime
 from typing import Any
 
 from tocsin import webhooks
-from tocsin._attempt import PAYLOAD_INVALID
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.worker import Worker
+from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers.http import run_http
 from tocsin.workers.http_payload import HttpPayload

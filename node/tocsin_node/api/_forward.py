@@ -8,7 +8,7 @@
 
 Every answer names the leader in its metadata: unary ones at the end, streams also at the beginning.
 An exception of a handler becomes a status here and nowhere else. Refuses to forward streams and to
-decide who leads: it asks the `Standing` of its node, which is a hint; what a leader must not do
+decide who leads: it asks the `LeaderStatus` of its node, which is a hint; what a leader must not do
 when it no longer leads, Raft refuses.
 """
 
@@ -25,9 +25,9 @@ from typing import Any, Protocol, cast
 import grpc
 from google.protobuf.message import DecodeError, Message
 
-from tocsin_node.admission import Refusal, shown
-from tocsin_node.api import status
+from tocsin_node.admission import RequestError, shown
 from tocsin_node.raft.engine import NotLeader
+from tocsin_node.service import status
 
 OUR_SERVICES = "/tocsin.v1."
 FORWARDED_KEY = "tocsin-forwarded"  # id of the node that forwarded
@@ -76,7 +76,7 @@ def request_time_ms() -> int:
     return _request_time_ms.get()
 
 
-class Standing(Protocol):
+class LeaderStatus(Protocol):
     """What a node believes about leadership."""
 
     @property
@@ -98,7 +98,7 @@ class Standing(Protocol):
     def term(self) -> int: ...
 
 
-class Edge(grpc.aio.ServerInterceptor):
+class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of our services; other services pass through untouched.
 
     Args:
@@ -109,7 +109,7 @@ class Edge(grpc.aio.ServerInterceptor):
 
     def __init__(
         self,
-        standing: Standing,
+        standing: LeaderStatus,
         addresses: Mapping[str, str],
         *,
         cluster_id: str = "",
@@ -203,14 +203,14 @@ class Edge(grpc.aio.ServerInterceptor):
                 if forwarded or self._standing.leads or self._other_leader() is None:
                     raise
         if self._standing.leads:
-            raise Refusal(
+            raise RequestError(
                 "LEADER_NOT_READY",
                 f"node {self._standing.node_id} was elected and takes over; try again at once",
                 detail={"term": str(self._standing.term)},
             )
         leader_id = self._other_leader()
         if leader_id is None:
-            raise Refusal(
+            raise RequestError(
                 "NO_LEADER",
                 f"node {self._standing.node_id} knows no leader: an election is under way, or "
                 "fewer than a majority of the nodes can reach each other",
@@ -232,7 +232,7 @@ class Edge(grpc.aio.ServerInterceptor):
         timeout = timeout_s(context)
         channel = self._channel(leader_id)
         if not await _is_connected(channel, min(CONNECT_TIMEOUT_S, timeout / 2)):
-            raise Refusal(
+            raise RequestError(
                 "NO_LEADER",
                 f"node {self._standing.node_id} cannot reach {leader_id}, the leader it knows; "
                 "nothing was sent",
@@ -294,7 +294,7 @@ class Edge(grpc.aio.ServerInterceptor):
         """Does nothing for a caller that means another cluster than its addresses lead to."""
         for key, value in context.invocation_metadata() or ():
             if self._cluster_id and key == CLUSTER_ID_KEY and value != self._cluster_id:
-                raise Refusal(
+                raise RequestError(
                     "CLUSTER_ID_MISMATCH",
                     f"this node is of cluster {self._cluster_id}, and {shown(value)} is meant: see "
                     "that the cluster file and its addresses belong together",
@@ -303,7 +303,7 @@ class Edge(grpc.aio.ServerInterceptor):
 
     # -- answers -------------------------------------------------------------------------------
 
-    def _refusal(self, error: Exception, method: str, request: Any) -> Refusal:
+    def _refusal(self, error: Exception, method: str, request: Any) -> RequestError:
         refusal = status.refusal_of(error, request_id=getattr(request, "request_id", ""))
         if refusal is None:
             return status.internal(error, method=method)
@@ -311,7 +311,7 @@ class Edge(grpc.aio.ServerInterceptor):
             leader_id = refusal.detail.get("leader_id", "")
             address = self._addresses.get(leader_id, "")
             detail = {**refusal.detail, "leader_address": address}
-            return Refusal(refusal.reason, refusal.message, detail=detail)
+            return RequestError(refusal.reason, refusal.message, detail=detail)
         return refusal
 
     def _leader_metadata(self) -> Metadata:
@@ -358,7 +358,7 @@ def _reading(deserialize: Callable[[bytes], Message]) -> Callable[[bytes], Messa
 
 def _refuse_unreadable(request: Message | _Unreadable) -> None:
     if isinstance(request, _Unreadable):
-        raise Refusal("FIELD_INVALID", f"the request cannot be read: {request.why}")
+        raise RequestError("FIELD_INVALID", f"the request cannot be read: {request.why}")
 
 
 async def _readable(requests: AsyncIterable[Any]) -> AsyncIterator[Any]:
@@ -411,10 +411,12 @@ def _has_details(error: grpc.aio.AioRpcError) -> bool:
     return any(key == status.DETAILS_KEY for key, _ in error.trailing_metadata() or ())
 
 
-def _broken(method: str, request: Any, leader_id: str) -> Refusal:
+def _broken(method: str, request: Any, leader_id: str) -> RequestError:
     if method.rpartition("/")[2].startswith(READ_PREFIXES):
-        return Refusal("NO_LEADER", f"the connection to {leader_id}, the leader, broke; try again")
-    return Refusal(
+        return RequestError(
+            "NO_LEADER", f"the connection to {leader_id}, the leader, broke; try again"
+        )
+    return RequestError(
         "OUTCOME_UNKNOWN",
         f"the connection to {leader_id}, the leader, broke before its answer: the request may have "
         "taken effect; repeat it under the same request id",

@@ -18,20 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tocsin_node.core import backfill as backfills
-from tocsin_node.core import (
-    calendars,
-    checks,
-    jobs,
-    limits,
-    occurrences,
-    runs,
-    usual,
-    watch,
-    wide,
-    zones,
-)
-from tocsin_node.core import fence as fences
+from tocsin_node.core.batch import Fires, Grants, Group, Successes
 from tocsin_node.core.command import (
     AdvanceFence,
     AdvanceWide,
@@ -76,10 +63,23 @@ from tocsin_node.core.command import (
     UpdateJob,
     UseSchema,
 )
-from tocsin_node.core.model import Base, Restored, Term, release_order
-from tocsin_node.core.pack import Fires, Grants, Group, Successes
+from tocsin_node.core.fastpath import usual
+from tocsin_node.core.model import Restored, Term, TimeBase, release_order
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.state import State
+from tocsin_node.core.rules import (
+    alerts,
+    bulk,
+    calendars,
+    checks,
+    jobs,
+    limits,
+    occurrences,
+    runs,
+    zones,
+)
+from tocsin_node.core.rules import backfill as backfills
+from tocsin_node.core.rules import fence as fences
+from tocsin_node.core.store.state import State
 
 _KEEPS_RULES = SetZones.schema  # since which the release is changed by BeginTzdata alone
 IN_FLIGHT_MAX = 1_000  # runs that a restore names
@@ -134,7 +134,7 @@ def _begin_term(state: State, command: BeginTerm) -> Result:
     if command.term > state.term:  # else it is a repeat whose first try had counted
         state.begin_term(Term(command.term, state.index, state.time_ms, command.node_id))
     state.limits = command.limits
-    state.base = Base(command.clock_source, "", 0, state.index, state.time_ms)
+    state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
     if state.schema < _KEEPS_RULES or not state.tzdata:
         # Plans were made with the leader's release, and an older one must not undo that.
         state.tzdata = max(state.tzdata, command.tzdata, key=release_order)
@@ -142,7 +142,7 @@ def _begin_term(state: State, command: BeginTerm) -> Result:
 
 
 def _clock_base(state: State, command: ClockBase) -> Result:
-    state.base = Base(
+    state.base = TimeBase(
         command.source, command.node_id, command.forward_ms, state.index, state.time_ms
     )
     return Applied()
@@ -187,7 +187,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     DeleteGate: limits.delete_gate,
     SaveCheckpoint: runs.save_checkpoint,
     LeaseUsed: runs.lease_used,
-    RaiseAlert: watch.raise_alert,
+    RaiseAlert: alerts.raise_alert,
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,
     ApplyJobs: jobs.apply_jobs,
@@ -195,8 +195,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SetCalendar: calendars.set_calendar,
     DeleteCalendar: calendars.delete_calendar,
     ReplanJob: jobs.replan_job,
-    AdvanceWide: wide.advance,
-    EndWide: wide.end,
+    AdvanceWide: bulk.advance,
+    EndWide: bulk.end,
     SetZones: zones.set_zones,
     BeginTzdata: zones.begin_tzdata,
     ReplanZones: jobs.replan_zones,

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import msgspec
 
 if TYPE_CHECKING:
-    from tocsin_node.core.herd import Herd, Trail
-    from tocsin_node.core.ledger import Ledger
+    from tocsin_node.core.store.herd import Herd, Trail
+    from tocsin_node.core.store.ledger import Ledger
 
 DEFAULT_NAMESPACE = "default"
 SECOND_MS = 1_000
@@ -248,7 +248,7 @@ class WideKind(enum.StrEnum):
     BACKFILL = "backfill"  # carried through by leader/backfills.py
 
 
-class WideChange(Record, frozen=True):
+class BulkOperation(Record, frozen=True):
     """A change of many jobs or runs, in bounded entries; see wide.py."""
 
     id: int  # log index of the entry that began it
@@ -300,7 +300,7 @@ class JobSpec(Record, frozen=True):
     notify: Notify | None = None  # it is a subscription; see notices.py
 
 
-class Watch(Record, frozen=True):
+class AlertState(Record, frozen=True):
     """Where a job's dead-man's switch stands."""
 
     from_ms: int  # when the definition began to ask for it
@@ -338,7 +338,7 @@ class Job(Record, frozen=True):
     template: JobSpec  # but for the payload, and shared by all jobs that are defined alike
     phase: Phase
     payload: bytes = b""
-    watch: Watch | None = None  # None: it need not succeed within any time
+    watch: AlertState | None = None  # None: it need not succeed within any time
 
     @property
     def uid(self) -> int:
@@ -675,7 +675,7 @@ def release_order(release: str) -> tuple[str, int, str]:
     return release[:4], len(release), release[4:]
 
 
-class Base(Record, frozen=True):
+class TimeBase(Record, frozen=True):
     """Where cluster time came from, when a leader last said so."""
 
     source: str
@@ -697,7 +697,7 @@ class ScopeKind(enum.StrEnum):
 Scope = tuple[ScopeKind, str]  # the name of a key is `{namespace}/{key}`
 
 
-class Gate(Record, frozen=True):
+class ScopeLimits(Record, frozen=True):
     """The stored limits of a queue, or of a namespace."""
 
     kind: ScopeKind  # QUEUE or NAMESPACE

@@ -8,7 +8,7 @@ import msgspec
 
 
 class Reason(enum.StrEnum):
-    """Why a command changed nothing; api/status.py gives each its gRPC code."""
+    """Why a command changed nothing; service/status.py gives each its gRPC code."""
 
     JOB_EXISTS = "JOB_EXISTS"
     JOB_NOT_FOUND = "JOB_NOT_FOUND"

@@ -16,15 +16,14 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.core.ledger import SHARED, Ledger
 from tocsin_node.core.model import (
     FINAL_STATES,
-    Base,
+    AlertState,
+    BulkOperation,
     Calendar,
     CalendarSpec,
     Dropped,
     Fence,
-    Gate,
     Job,
     JobSpec,
     Limits,
@@ -35,14 +34,15 @@ from tocsin_node.core.model import (
     Request,
     Restored,
     Run,
+    ScopeLimits,
     Span,
     Stage,
     Term,
-    Watch,
-    WideChange,
+    TimeBase,
 )
-from tocsin_node.core.state import SHARED_MAX, State
-from tocsin_node.core.versions import PastVersion
+from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.store.state import SHARED_MAX, State
+from tocsin_node.core.store.versions import PastVersion
 
 SNAPSHOT_VERSION = 5
 FORM = 7  # of the bytes that equal states give: more may change in them than what can be read
@@ -213,7 +213,7 @@ class _Jobs(Record, frozen=True):
     deleted: list[bool]
     version_mark_time_ms: list[int]  # since anchor
     run_count: list[int]
-    watch: list[Watch | None]
+    watch: list[AlertState | None]
     payload: list[bytes]
 
 
@@ -355,7 +355,7 @@ class _Head(Record, frozen=True):
     schema: int = 1
     incarnation: str = ""
     restored: Restored | None = None
-    base: Base | None = None
+    base: TimeBase | None = None
     tzdata: str = ""
 
 
@@ -634,7 +634,7 @@ def _load_zone(state: State, row: tuple[str, str]) -> None:
     state.zones[key] = release
 
 
-def _load_wide(state: State, change: WideChange) -> None:
+def _load_wide(state: State, change: BulkOperation) -> None:
     state.put_wide(change)
 
 
@@ -646,7 +646,7 @@ def _load_dropped(state: State, dropped: Dropped) -> None:
     state.dropped_events[dropped.job] = dropped
 
 
-def _load_gate(state: State, gate: Gate) -> None:
+def _load_gate(state: State, gate: ScopeLimits) -> None:
     state.put_gate(gate)
 
 
@@ -676,10 +676,10 @@ _LOADERS: dict[str, _Loader] = {
     "requests": (msgspec.msgpack.Decoder(_Requests).decode, _load_requests),
     "terms": _loader(Term, _load_term),
     "fences": _loader(Fence, _load_fence),
-    "gates": _loader(Gate, _load_gate),
+    "gates": _loader(ScopeLimits, _load_gate),
     "calendars": _loader(Calendar, _load_calendar),
     "calendar_versions": _loader(tuple[str, int, CalendarSpec], _load_calendar_version),
-    "wide": _loader(WideChange, _load_wide),
+    "wide": _loader(BulkOperation, _load_wide),
     "zone_rules": _loader(tuple[str, str, bytes], _load_zone_rules),
     "zones": _loader(tuple[str, str], _load_zone),
     "failing": _loader(tuple[str, int], _load_failing),

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from tocsin.types import AttemptOutcome
-from tocsin_node.demo.scratch import Effect
+from tocsin_node.verify.checker import judge, nominal_times
 from tocsin_node.verify.history import Execution, History
-from tocsin_node.verify.judge import judge, nominal_times
+from tocsin_node.verify.scratch import Effect
 
 # Rules by which an occurrence has no outcome that counts.
 LOST = ("one_outcome", "outcomes_as_configured", "success_was_executed")

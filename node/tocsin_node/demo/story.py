@@ -37,14 +37,14 @@ from tocsin import (
     Run,
     TocsinError,
 )
-from tocsin._cluster_file import endpoints
+from tocsin._transport.cluster_file import endpoints
 from tocsin.types import ClusterStatus
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.core.model import Schedule, ScheduleKind
 from tocsin_node.demo.audit import Verdict, audit, executions
-from tocsin_node.demo.scratch import Scratch
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.verify.history import Bounds, Fault, History, JobFacts, Overlap
+from tocsin_node.verify.scratch import Scratch
 from tocsin_node.verify.target import boottime_ms
 
 DEFAULT_NODES = ("n1", "n2", "n3")

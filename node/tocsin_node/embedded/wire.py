@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 
 import grpc
 
-from tocsin_node.api._forward import Edge
+from tocsin_node.api._forward import RoutingInterceptor
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 _T = TypeVar("_T")
@@ -59,7 +59,7 @@ class Wire:
 class Port:
     """The API of one node: stands in for grpc.aio.Server where services are registered."""
 
-    def __init__(self, edge: Edge) -> None:
+    def __init__(self, edge: RoutingInterceptor) -> None:
         self._edge = edge
         self._services: list[grpc.GenericRpcHandler] = []
         self._calls: set[asyncio.Task[Any]] = set()

@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from tocsin_node.backfill import piece
-from tocsin_node.core import backfill as rules
-from tocsin_node.core.backfill import Order
 from tocsin_node.core.command import Command, EndBackfill, RequestKey
-from tocsin_node.core.model import WideChange, WideKind
+from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.wake import RETRY_MS, Wake, repeat
+from tocsin_node.core.rules import backfill as rules
+from tocsin_node.core.rules.backfill import Order
+from tocsin_node.leader.loop import RETRY_MS, Wake, repeat
+from tocsin_node.planning.backfill import piece
 from tocsin_node.replica import Changes, Replica
 
 _OWN = RequestKey("", b"")
@@ -66,14 +66,14 @@ class Backfills:
         if not took:
             await self._wake.wait(None)
 
-    async def _note(self, change: WideChange, result: object) -> None:
+    async def _note(self, change: BulkOperation, result: object) -> None:
         if not isinstance(result, Rejected):
             return
         if result.reason not in _MOVED:
             log.error("a step of backfill %d was refused: %s", change.id, result.message)
         await asyncio.sleep(RETRY_MS / 1_000)
 
-    def _next(self, change: WideChange) -> Command | None:
+    def _next(self, change: BulkOperation) -> Command | None:
         """The next step of a backfill; None: it waits for runs to end."""
         state, order = self._replica.state, Order.read(change.subject)
         if change.id not in state.wide_active:

@@ -11,8 +11,8 @@ import asyncio
 import logging
 
 from tocsin_node.core.command import ClockBase
-from tocsin_node.fitness import Standing
-from tocsin_node.leader.wake import Wake, repeat
+from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.loop import Wake, repeat
 from tocsin_node.replica import Replica
 
 LOOK_MS = 1_000
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 class ClockKeeper:
     """Watches the clock of one replica while its node leads."""
 
-    def __init__(self, replica: Replica, standing: Standing) -> None:
+    def __init__(self, replica: Replica, standing: NodeFitness) -> None:
         self._replica = replica
         self._standing = standing
         self._wake = Wake()

@@ -1,8 +1,8 @@
 """Ends runs that did not start by their deadline, on the leader alone.
 
-Owns when a run is looked at. Refuses to judge: core/lease.py knows the deadline, and the state
-machine refuses to end a run that was granted in the meantime. What is waited for is kept in memory
-and found again from the state by the next leader.
+Owns when a run is looked at. Refuses to judge: core/rules/lease.py knows the deadline, and the
+state machine refuses to end a run that was granted in the meantime. What is waited for is kept in
+memory and found again from the state by the next leader.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import logging
 from collections.abc import Iterator
 from itertools import islice
 
-from tocsin_node.core import lease as rules
 from tocsin_node.core.command import Lapse
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.wake import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.core.rules import lease as rules
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 

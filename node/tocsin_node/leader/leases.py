@@ -1,7 +1,7 @@
 """How long each lease has left, on the leader alone: renewals, expiries, and when to trust them.
 
 Owns lease time. Refuses to write renewals into the log while heartbeats come as they should. The
-end of a lease is logged, and what it means for the run is core/lease.py's.
+end of a lease is logged, and what it means for the run is core/rules/lease.py's.
 
 - Lease time is the leader's own monotonic time, of which at most half a second counts between two
   looks at the clock, and after a longer gap nothing expires until sockets have been read: a leader
@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from tocsin_node.clock import ClusterClock
 from tocsin_node.core.command import Expire, LeaseUsed, Release
 from tocsin_node.core.result import Rejected, Result
-from tocsin_node.leader.wake import RETRY_MS, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, Tasks, Wake, repeat
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 

@@ -19,12 +19,12 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from tocsin_node import planner
+from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job, Phase
-from tocsin_node.core.pack import Fires
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.wake import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
 

@@ -12,7 +12,7 @@ import asyncio
 import logging
 
 from tocsin_node.core.command import SCHEMA, UseSchema
-from tocsin_node.leader.wake import repeat
+from tocsin_node.leader.loop import repeat
 from tocsin_node.replica import Replica
 
 LOOK_S = 1.0  # between two looks while a member is behind, or was not heard yet

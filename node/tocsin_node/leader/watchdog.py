@@ -1,8 +1,8 @@
 """Raises the alerts of jobs that have not succeeded in time; logs these, their ends, dead letters,
 and events that a subscription had no room for.
 
-Owns when to look. Refuses to judge: core/watch.py does, from the replicated state, so it makes no
-difference who leads, or whether a worker ever came. An alert that is raised twice is one.
+Owns when to look. Refuses to judge: core/rules/alerts.py does, from the replicated state, so it
+makes no difference who leads, or whether a worker ever came. An alert that is raised twice is one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import logging
 from tocsin_node.core.command import RaiseAlert
 from tocsin_node.core.model import RunState
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.wake import SLEEP_MS_MAX, Wake, repeat
+from tocsin_node.leader.loop import SLEEP_MS_MAX, Wake, repeat
 from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000

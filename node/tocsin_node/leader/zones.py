@@ -3,7 +3,7 @@
 Owns the moment: before the first plan in a zone is proposed, and, for jobs from before rules were
 kept, when a term begins. So each plan can be told from the state, by whoever leads later and with
 whatever release of the zone database. Refuses to change the rules that a zone has: that is asked
-for (api/_tzdata.py).
+for (service/_tzdata.py).
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 
-from tocsin_node import garbage
-from tocsin_node.core import zones
+from tocsin_node import gc_tuning
 from tocsin_node.core.command import SetZones
 from tocsin_node.core.model import CalendarSpec, JobSpec, ZoneRules
-from tocsin_node.leader.wake import repeat
+from tocsin_node.core.rules import zones
+from tocsin_node.leader.loop import repeat
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Replica
 from tocsin_node.schedule import ZoneDatabase
 
@@ -84,7 +84,7 @@ class ZoneKeeper:
         """Finds what was planned before rules were kept; then there is nothing more to look for."""
         state = self._replica.state
         jobs = list(state.jobs.values())
-        garbage.leave_out(jobs)
+        gc_tuning.leave_out(jobs)
         seen: dict[int, JobSpec] = {}  # most jobs share their template; each is kept alive here
         for at in range(0, len(jobs), SCAN_JOBS):
             found = {id(job.template): job.template for job in jobs[at : at + SCAN_JOBS]}

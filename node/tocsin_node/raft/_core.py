@@ -24,12 +24,12 @@ from tocsin_node.raft._clock import DISK_LOW, ClockPings, Fitness, NodeClock
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._prevote import PreVote
+from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
-from tocsin_node.raft._rounds import Rounds
 from tocsin_node.raft._rules import MessageRules
-from tocsin_node.raft.datadir import Incarnation
 from tocsin_node.raft.errors import JournalFull, UnsupportedCore
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage.datadir import Incarnation
+from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.transport import PeerNode, Transport
 
 # The library has no types; naming it Any says so once.

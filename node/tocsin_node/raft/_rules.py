@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from tocsin_node.raft.errors import LogConflict
-from tocsin_node.raft.journal import Journal
+from tocsin_node.raft.storage.journal import Journal
 
 Message = dict[str, Any]
 Deliver = Callable[[Any, Message], None]

@@ -25,10 +25,10 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
-from tocsin_node.raft.disk import Disk
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, StateDiverged
-from tocsin_node.raft.journal import Base, Journal
-from tocsin_node.raft.snapshot import (
+from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.snapshot import (
     KEPT,
     Captured,
     Incoming,

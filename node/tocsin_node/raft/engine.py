@@ -26,13 +26,10 @@ from tocsin_node.raft import _core
 from tocsin_node.raft._clock import DISK_LOW, Fitness, NodeClock
 from tocsin_node.raft._core import REGULAR, RaftCore
 from tocsin_node.raft._deadlines import Deadlines
-from tocsin_node.raft._diskcare import DiskCare
-from tocsin_node.raft._handover import HANDOVER_TIMEOUT_S, Handover
+from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, Handover
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
 from tocsin_node.raft._snapshots import Snapshots
-from tocsin_node.raft.datadir import DataDir
-from tocsin_node.raft.disk import DISK, Disk
 from tocsin_node.raft.errors import (
     AddressInUse,
     AddressRefused,
@@ -57,11 +54,14 @@ from tocsin_node.raft.errors import (
     UnsupportedCore,
     WrongDataDir,
 )
-from tocsin_node.raft.journal import FIRST_INDEX, Journal
 from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role
-from tocsin_node.raft.reserve import DiskReserve
-from tocsin_node.raft.snapshot import Snapshot, SnapshotHooks, SnapshotStore
-from tocsin_node.raft.syncer import ProcessSyncer, Syncer
+from tocsin_node.raft.storage.datadir import DataDir
+from tocsin_node.raft.storage.disk import DISK, Disk
+from tocsin_node.raft.storage.disk_monitor import DiskCare
+from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
+from tocsin_node.raft.storage.reserve import DiskReserve
+from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotStore
+from tocsin_node.raft.storage.syncer import ProcessSyncer, Syncer
 from tocsin_node.raft.transport import (
     Identity,
     PeerNode,

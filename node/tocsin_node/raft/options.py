@@ -8,7 +8,7 @@ from typing import Literal
 
 from tocsin_node.raft._clock import Fitness
 from tocsin_node.raft._core import APPEND_BYTES_MAX
-from tocsin_node.raft.journal import SEGMENT_BYTES
+from tocsin_node.raft.storage.journal import SEGMENT_BYTES
 
 
 class Role(enum.Enum):

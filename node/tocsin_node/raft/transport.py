@@ -33,8 +33,8 @@ from tocsin_node.certs import NodeName
 from tocsin_node.raft import _frames
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
-from tocsin_node.raft.datadir import Incarnation
 from tocsin_node.raft.errors import AddressInUse, AddressRefused
+from tocsin_node.raft.storage.datadir import Incarnation
 
 # From the first byte to hello and back.
 GREETING_TIMEOUT_S = 5.0

@@ -17,10 +17,10 @@ from pathlib import Path
 
 from tocsin import Cron, Every, Job, MisfirePolicy, OverlapPolicy, Run
 from tocsin_node.core.model import Schedule, ScheduleKind
+from tocsin_node.verify.checker import Broken, Verdict, judge
 from tocsin_node.verify.cluster import Cluster
 from tocsin_node.verify.figures import Figures, figures
 from tocsin_node.verify.history import Bounds, History, JobFacts, Misfire, Overlap, Report
-from tocsin_node.verify.judge import Broken, Verdict, judge
 from tocsin_node.verify.load import Load
 from tocsin_node.verify.target import Target, boottime_ms
 from tocsin_node.verify.worker import HANDLER

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from tocsin_node.verify.checker import lateness_ms
 from tocsin_node.verify.history import Answer, Fault, History
-from tocsin_node.verify.judge import lateness_ms
 from tocsin_node.verify.load import PULSE
 
 # How long after the beginning of a fault a gap is still put down to it, if no other fault begins.

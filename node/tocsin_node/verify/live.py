@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from tocsin import ApiError, AsyncClient, Job, RetryPolicy, Run
-from tocsin._cluster_file import endpoints
+from tocsin._transport.cluster_file import endpoints
 from tocsin.errors import NotFound
 from tocsin_node.verify.cluster import Cluster, DrillFailed
 from tocsin_node.verify.drill import DONE_MS, LEASE_S, RETRY_S, Drill, Held, Planned, Scenario

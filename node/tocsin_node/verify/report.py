@@ -8,9 +8,9 @@ from itertools import groupby
 from typing import Any
 
 from tocsin_node.verify import picture
+from tocsin_node.verify.checker import RULES
 from tocsin_node.verify.drill import Held
 from tocsin_node.verify.figures import ASKED, gaps_by_fault, percentile
-from tocsin_node.verify.judge import RULES
 
 PROMISES: Mapping[str, str] = {
     name: (rule.__doc__ or "").strip().splitlines()[0] for name, rule in RULES.items()

@@ -16,12 +16,12 @@ from pathlib import Path
 
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 from tocsin.types import OccurrenceOutcome
-from tocsin_node.raft.journal import Journal
-from tocsin_node.verify import rude
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.verify import faulty_worker
+from tocsin_node.verify.checker import lateness_ms, nominal_times, outcome_at
 from tocsin_node.verify.cluster import api_addresses
 from tocsin_node.verify.drill import DONE_MS, Drill, Planned, Scenario
 from tocsin_node.verify.history import Bounds, Execution, History, Misfire, Overlap
-from tocsin_node.verify.judge import lateness_ms, nominal_times, outcome_at
 from tocsin_node.verify.load import CALL_WITHIN_S
 from tocsin_node.verify.target import Target
 
@@ -236,12 +236,14 @@ async def no_worker(drill: Drill) -> None:
 async def repeated_reports(drill: Drill) -> None:
     """Reports sent twice, too late, by somebody else and to the next leader; runs dropped."""
     client, job = drill.cluster.client, "default/rude"
-    await client.create_job(Job(name=job, handler=rude.HANDLER, overlap_policy=OverlapPolicy.ALLOW))
+    await client.create_job(
+        Job(name=job, handler=faulty_worker.HANDLER, overlap_policy=OverlapPolicy.ALLOW)
+    )
     nodes, target = api_addresses(drill.cluster), Target(drill.cluster.target_file)
-    done: list[rude.Assignment] = []
-    stale: list[rude.Assignment] = []
+    done: list[faulty_worker.Assignment] = []
+    stale: list[faulty_worker.Assignment] = []
 
-    async def once(worker: rude.Rude, other: rude.Rude) -> None:
+    async def once(worker: faulty_worker.Rude, other: faulty_worker.Rude) -> None:
         await drill.load.trigger("rude", client, job)
         item = await worker.take()
         worker.work(target, item)
@@ -251,7 +253,7 @@ async def repeated_reports(drill: Drill) -> None:
         await _told(drill, worker, item, "FENCED", error="after the success")
         done.append(item)
 
-    async def after_lease_loss(worker: rude.Rude) -> None:
+    async def after_lease_loss(worker: faulty_worker.Rude) -> None:
         await drill.load.trigger("rude", client, job)
         old = await worker.take()
         await drill.rest(1)  # acknowledged and confirmed, and then never named again
@@ -268,8 +270,8 @@ async def repeated_reports(drill: Drill) -> None:
 
     try:
         drill.say("reports are sent twice, and by another worker")
-        async with rude.Rude(nodes, drill.reports) as worker:
-            async with rude.Rude(nodes, drill.reports, slots=0) as idle:
+        async with faulty_worker.Rude(nodes, drill.reports) as worker:
+            async with faulty_worker.Rude(nodes, drill.reports, slots=0) as idle:
                 for _ in range(5):
                     await once(worker, idle)
             drill.say("and after their leases were lost")
@@ -277,9 +279,9 @@ async def repeated_reports(drill: Drill) -> None:
                 await after_lease_loss(worker)
         drill.say("a worker vanishes before it has acknowledged")
         await drill.load.trigger("rude", client, job)
-        async with rude.Rude(nodes, drill.reports, silent=True) as worker:
+        async with faulty_worker.Rude(nodes, drill.reports, silent=True) as worker:
             dropped = await worker.take()
-        async with rude.Rude(nodes, drill.reports) as worker:
+        async with faulty_worker.Rude(nodes, drill.reports) as worker:
             again = await worker.take()
             drill.expect(again.lease.run == dropped.lease.run, "the dropped run came back")
             drill.expect(again.lease.attempt == 1, f"{again.lease.run} used up an attempt")
@@ -289,7 +291,7 @@ async def repeated_reports(drill: Drill) -> None:
             done.append(again)
             stale.append(dropped)
         await kill_leader(drill, down_s=1, why=" and repeats everything to the next one")
-        async with rude.Rude(nodes, drill.reports) as worker:
+        async with faulty_worker.Rude(nodes, drill.reports) as worker:
             for item in done:
                 await _told(drill, worker, item, "ALREADY_APPLIED")
             for item in stale:
@@ -300,8 +302,8 @@ async def repeated_reports(drill: Drill) -> None:
 
 async def _told(
     drill: Drill,
-    worker: rude.Rude,
-    item: rude.Assignment,
+    worker: faulty_worker.Rude,
+    item: faulty_worker.Assignment,
     wanted: str,
     *,
     current: int = 0,

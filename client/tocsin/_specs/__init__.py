@@ -1,0 +1,1 @@
+"""Job and calendar definitions as users write them in files and options."""

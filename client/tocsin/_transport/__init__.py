@@ -1,0 +1,1 @@
+"""Connections to nodes: endpoints, leader hints, retries and deadlines."""

@@ -1,0 +1,252 @@
+"""Triggers that are outstanding at the same time share one stream to the leader.
+
+A call of its own costs each side more than the run that it makes; on a stream, what has gathered
+travels together. Owns that stream alone, which is opened when there is something for it and ended
+when there has been nothing for a while. What it cannot say for certain goes on as a call of its own
+under the same request id, since `Pool.call` knows what each failure means.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from tocsin._transport import retry
+from tocsin._transport.channel import StreamBroken
+from tocsin._transport.retry import Failure, Retry
+from tocsin.v1 import job_pb2, run_pb2
+
+if TYPE_CHECKING:
+    from tocsin._transport.channel import Pool, TriggerStream
+
+MESSAGE_TRIGGERS = 250  # of one message,
+SHARE_MIN = 100  # and if there are more, half of what waits: the next message is not kept waiting
+MESSAGE_BYTES = 1024 * 1024  # and about so many bytes,
+UNANSWERED_MAX = 4  # and so many messages that have no answer yet
+LARGE_BYTES = 256 * 1024  # no payload beyond it is accepted, which a call of its own says best
+
+# What became of a trigger: its run; how it failed; None: nothing yet, as it was not sent.
+Outcome = run_pb2.Run | Failure | None
+_Asked = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
+
+
+class Triggers:
+    """Makes runs: the first by a call of its own, those that come meanwhile on the stream."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._under_way = 0
+        self._line: _Line | None = None
+        self._understood = True  # by the nodes, as far as is known
+
+    async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
+        """The run that a call of TriggerJob makes; raises what `Pool.call` does."""
+        since = time.monotonic()
+        outcome: Outcome = None
+        self._under_way += 1
+        try:
+            if self._under_way > 1 and self._may_stream(request):
+                line = self._line_on(asyncio.get_running_loop())
+                outcome = await line.ask(request, within)
+            if isinstance(outcome, run_pb2.Run):
+                return outcome
+            response = await self._pool.call(
+                lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=outcome
+            )
+            return response.run
+        finally:
+            self._under_way -= 1
+
+    async def close(self) -> None:
+        """Ends the stream; what is outstanding on it goes on in calls of its own."""
+        line, self._line = self._line, None
+        if line is not None and line.loop is asyncio.get_running_loop():
+            await line.close()
+
+    def _may_stream(self, request: job_pb2.TriggerJobRequest) -> bool:
+        """Not a repeat: a call says when it was first sent, and a stream does not."""
+        return (
+            self._understood
+            and len(request.payload_override) <= LARGE_BYTES
+            and self._pool.begins(request.request_id)
+        )
+
+    def _line_on(self, loop: asyncio.AbstractEventLoop) -> _Line:
+        if self._line is None or self._line.over or self._line.loop is not loop:
+            self._line = _Line(self._pool, loop, self._on_old_node)
+        return self._line
+
+    def _on_old_node(self) -> None:
+        self._understood = False
+
+
+class _Line:
+    """The stream, at one node after the other, until it has had nothing to do for a while."""
+
+    def __init__(
+        self, pool: Pool, loop: asyncio.AbstractEventLoop, on_old_node: Callable[[], None]
+    ) -> None:
+        self.loop = loop
+        self.over = False
+        self._pool = pool
+        self._on_old_node = on_old_node
+        self._queue: deque[_Asked] = deque()
+        self._sent: dict[int, list[_Asked]] = {}  # by the number of their message
+        self._seq = 0
+        self._answered = False  # something, on the present stream
+        self._heard_time = 0.0  # when something was last answered, or first sent after that
+        self._wake = asyncio.Event()
+        self._retry = Retry()
+        self._task = loop.create_task(self._run())
+
+    async def ask(self, request: job_pb2.TriggerJobRequest, within: float) -> Outcome:
+        answer: asyncio.Future[Outcome] = self.loop.create_future()
+        self._queue.append((request, answer))
+        self._wake.set()
+        timer = self.loop.call_later(within, self._expire, answer)
+        try:
+            return await answer
+        finally:
+            timer.cancel()
+
+    def _expire(self, answer: asyncio.Future[Outcome]) -> None:
+        node = self._pool.pick()
+        late = Failure(node, self._pool.nodes[node], "DEADLINE_EXCEEDED")
+        # What is under way may be done yet, whatever the streams before have met.
+        refused = self._retry.failures if not self._sent else []
+        _settle(answer, refused[-1] if refused else late)
+
+    async def close(self) -> None:
+        self._task.cancel()
+        await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        avoid: str | None = None
+        try:
+            while True:
+                failure = await self._serve(self._pool.pick(avoid))
+                if failure is None:
+                    return
+                if failure.code == "UNIMPLEMENTED":
+                    self._on_old_node()
+                again = self._retry.next(failure)
+                if again is None:
+                    return  # calls of their own meet the same, and say it
+                avoid = self._pool.take_hint(failure, again)
+                await asyncio.sleep(again.pause)
+                if all(answer.done() for _, answer in self._queue):
+                    return  # nobody waits any more
+        finally:
+            self.over = True
+            for _, answer in self._queue:
+                _settle(answer, None)
+
+    async def _serve(self, node: str) -> Failure | None:
+        """Uses a stream to one node until it ends; None: there was nothing more to do."""
+        self._answered = False
+        self._heard_time = self.loop.time()
+        stream = self._pool.triggers(node)
+        reading = self.loop.create_task(self._read(stream))
+        failure: Failure | None = stream.failure("CANCELLED", "the client was closed")
+        try:
+            failure = await self._write(stream, reading)
+        finally:
+            stream.cancel()
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+            self._hand_back(stream, failure)
+        return failure
+
+    async def _write(self, stream: TriggerStream, reading: asyncio.Task[Failure]) -> Failure | None:
+        silent = stream.failure("DEADLINE_EXCEEDED", "the node fell silent")
+        while not reading.done():
+            self._wake.clear()
+            message = self._next_message()
+            try:
+                if message is not None:
+                    async with asyncio.timeout(retry.TRY_TIMEOUT):
+                        await stream.write(message)
+                else:
+                    async with asyncio.timeout_at(self._heard_time + retry.TRY_TIMEOUT):
+                        await self._wake.wait()
+            except TimeoutError:
+                return silent if self._sent else None
+            except StreamBroken:
+                break  # whoever reads is told why
+        return await reading
+
+    def _next_message(self) -> job_pb2.StreamTriggersRequest | None:
+        """What has gathered, unless enough is under way; a stream has to answer something first."""
+        if len(self._sent) >= (UNANSWERED_MAX if self._answered else 1):
+            return None
+        message = job_pb2.StreamTriggersRequest(seq=self._seq + 1)
+        asked: list[_Asked] = []
+        size_bytes = 0
+        most = min(MESSAGE_TRIGGERS, max(SHARE_MIN, len(self._queue) // 2))
+        while self._queue and len(asked) < most and size_bytes < MESSAGE_BYTES:
+            request, answer = self._queue.popleft()
+            if answer.done():
+                continue  # nobody waits any more
+            payload = request.payload_override if request.HasField("payload_override") else None
+            message.triggers.add(
+                name=request.name, payload_override=payload, request_id=request.request_id
+            )
+            size_bytes += len(payload or b"")
+            asked.append((request, answer))
+        if not asked:
+            return None
+        if not self._sent:
+            self._heard_time = self.loop.time()
+        self._seq += 1
+        self._sent[self._seq] = asked
+        return message
+
+    async def _read(self, stream: TriggerStream) -> Failure:
+        """Tells those who wait what is answered; returns how the stream ended."""
+        try:
+            while (response := await stream.read()) is not None:
+                self._heard_time = self.loop.time()
+                self._answered = True
+                elsewhere: Failure | None = None
+                for asked, result in zip(
+                    self._sent.pop(response.seq, ()), response.results, strict=False
+                ):
+                    if result.HasField("run"):
+                        _settle(asked[1], result.run)
+                        continue
+                    refused = self._pool.refused(stream.node, result.status)
+                    if retry.is_leaderless(refused):
+                        elsewhere = refused
+                        self._queue.append(asked)
+                    else:
+                        _settle(asked[1], refused)
+                if elsewhere is not None:
+                    return elsewhere
+                self._retry.succeeded()
+                self._wake.set()
+            return stream.failure("UNAVAILABLE", "the node ended the stream")
+        except StreamBroken as broken:
+            return broken.failure
+        finally:
+            self._wake.set()
+
+    def _hand_back(self, stream: TriggerStream, failure: Failure | None) -> None:
+        """What has no answer waits for the next stream if it surely was not done."""
+        open_ = [asked for sent in self._sent.values() for asked in sent]
+        self._sent.clear()
+        if failure is None or (not self._answered and not failure.may_have_taken_effect):
+            self._queue.extendleft(reversed(open_))
+            return
+        if failure.reason or failure.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+            # That was said of something else, or of the stream.
+            failure = stream.failure("UNAVAILABLE", f"the stream ended: {failure.summary()}")
+        for _, answer in open_:
+            _settle(answer, failure)
+
+
+def _settle(answer: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not answer.done():
+        answer.set_result(outcome)

@@ -1,0 +1,518 @@
+"""One call of a handler: what it is called with, how it is stopped, and what is reported of it.
+
+Owns the step from an assignment to a call and from an outcome to a report. Refuses to know sessions
+and leases beyond the one it is for; whether a report still counts the cluster says.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import functools
+import inspect
+import json
+import logging
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from tocsin import _convert
+from tocsin.context import Context, Control, enter, partly
+from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
+from tocsin.v1 import run_pb2
+from tocsin.worker import _process
+from tocsin.worker._assigned import FIELDS, Assigned
+from tocsin.worker._executor import Handover
+from tocsin.worker._interrupt import Interrupt
+from tocsin.worker._lease import START_WITHIN, Key
+from tocsin.worker._session import Ended, Item, Report, boottime, wire_lease
+from tocsin.worker._text import encodable, text_of
+
+log = logging.getLogger("tocsin.worker")
+
+RESULT_BYTES_MAX = 16 * 1024
+TIMEOUT_MAX = 31 * 86_400.0  # seconds; a deadline is a date
+ERROR_KIND_MAX = 128  # characters
+ERROR_MESSAGE_MAX = 4096  # characters; head and tail are kept
+
+# Kinds of error that the library itself reports.
+HANDLER_MISSING = "handler-missing"
+PAYLOAD_INVALID = "payload-invalid"
+ARGUMENTS_INVALID = "arguments-invalid"
+RESULT_INVALID = "result-invalid"
+LEASE_LOST = "lease-lost"
+TIMED_OUT = "timed-out"
+DRAINING = "draining"
+NO_THREAD = "no-thread"
+UNREPORTABLE = _process.UNREPORTABLE
+
+_NO_ARGUMENTS = (b"{}", b"")
+_Function = Callable[..., Any]
+
+
+def _utc_now() -> datetime:
+    return datetime.now(UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The world that a worker finds itself in; the test kit makes one of its own.
+
+    Attributes:
+        clock, now: as `boottime` and the wall clock.
+        on_error: told of what handlers raise, on their threads, with run and attempt.
+    """
+
+    clock: Callable[[], float] = boottime
+    now: Callable[[], datetime] = _utc_now
+    on_error: Callable[[str, int, BaseException], None] | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Retry:
+    """What a handler's code knows about trying again. The job's policy says when, and how often.
+
+    Of the two the stricter one counts: a handler can give up earlier than the job's policy would,
+    and wait longer, not the other way round.
+
+    Attributes:
+        max_attempts: after this many the handler gives up, whatever the job allows; None: as the
+            job's policy says.
+        give_up_on: exception classes after which no further attempt can help.
+        wait: at least this long before the next attempt; None: as the job's policy says.
+    """
+
+    max_attempts: int | None = None
+    give_up_on: tuple[type[BaseException], ...] = ()
+    wait: timedelta | None = None
+
+    def __post_init__(self) -> None:
+        if self.max_attempts is not None and self.max_attempts < 1:
+            raise ValueError(f"max_attempts is {self.max_attempts}: it must be at least 1")
+        for kind in self.give_up_on:
+            if not (isinstance(kind, type) and issubclass(kind, BaseException)):
+                raise TypeError(f"give_up_on holds {kind!r}: it takes exception classes")
+
+    def failure(self, error: BaseException, attempt: int) -> AttemptFailed:
+        """What an attempt that raised is reported as."""
+        if isinstance(error, AttemptFailed):
+            kind, retryable, after = error.kind, error.retryable, error.retry_after
+        else:
+            kind, retryable, after = type(error).__qualname__, True, None
+        if isinstance(error, self.give_up_on):
+            retryable = False
+        if self.max_attempts is not None and attempt >= self.max_attempts:
+            retryable = False
+        if retryable and self.wait is not None:
+            after = max(self.wait, after or self.wait)
+        return AttemptFailed(
+            text_of(error) or kind, kind=kind, retryable=retryable, retry_after=after
+        )
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Handler:
+    """A function and how it is called, see `Worker.add_handler`.
+
+    Attributes:
+        takes_nothing: it can be called with its context alone, if the payload names no arguments.
+    """
+
+    name: str
+    function: _Function
+    raw: bool = False
+    retry: Retry = Retry()
+    timeout: timedelta | None = None
+    in_process: bool = False
+    interrupt: bool = False
+    grace: float = 10.0
+    is_async: bool = field(init=False)
+    takes_nothing: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
+        object.__setattr__(self, "takes_nothing", not self.raw and _fits_alone(self.function))
+        if self.timeout is not None and self.timeout <= timedelta(0):
+            raise ValueError(f"timeout is {self.timeout}: it must be above zero")
+        if self.is_async and (self.in_process or self.interrupt):
+            raise ValueError(
+                f"handler {self.name!r} is async: it is cancelled on the loop where it runs; "
+                "executor='process' and interrupt=True are for plain functions"
+            )
+        if self.in_process and not _process.is_importable(self.function):
+            raise ValueError(
+                f"handler {self.name!r} cannot be found by its name in another process: "
+                "executor='process' needs a function at the top level of a module"
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """What the attempts of a worker have in common while it serves.
+
+    Attributes:
+        save: hands a checkpoint to the session; the future is done when the leader has it.
+        ends: of attempts, on their way to the session.
+        ended: the same of async ones, until `tell` hands them over together.
+    """
+
+    worker_id: str
+    setting: Setting
+    save: Callable[[Key, bytes], concurrent.futures.Future[None]]
+    ends: Handover[list[Ended]]
+    ended: list[Ended] = field(default_factory=list)
+
+    def tell(self) -> None:
+        """On the loop of the async handlers."""
+        if self.ended:
+            self.ends.put(self.ended.copy())
+            self.ended.clear()
+
+
+class Attempt(Control):
+    """One call of a handler, its stop switch, and the report that comes of it.
+
+    For the runner of async handlers it is the call itself.
+    """
+
+    __slots__ = (
+        *("__weakref__", "_clock", "_handler", "_host", "_job_uid", "_lease", "_payload"),
+        *("_terms", "_timeout_time", "name"),
+    )
+
+    def __init__(self, assigned: Assigned, handler: Handler | None, host: Host) -> None:
+        # What `Control` sets, too: its own call would cost a run as much as all of this.
+        self.progress = 0.0
+        self._cause = None
+        self._callbacks = ()
+        lease, self._terms, self._payload, self._job_uid = assigned
+        self._lease = lease
+        self.name = lease.key[0]
+        self._handler = handler
+        self._host = host
+        self._clock = host.setting.clock
+        if handler is not None and handler.timeout is not None:
+            lease.timeout = min(lease.timeout, handler.timeout.total_seconds())
+        self._timeout_time = (lease.started or lease.received) + lease.timeout
+
+    # As the control of its context
+
+    def remaining(self) -> float:
+        return max(0.0, self._timeout_time - self._clock())
+
+    def save(self, data: bytes) -> concurrent.futures.Future[None]:
+        return self._host.save(self._lease.key, data)
+
+    def overdue(self) -> ControlFlow | None:
+        now = self._clock()
+        if now >= self._lease.deadline:
+            return LeaseLost("the lease was not renewed in time")
+        if now >= self._timeout_time:
+            return TimedOut("the attempt timeout has passed")
+        return None
+
+    def field(self, name: str) -> object:
+        if name in FIELDS:
+            return self._terms.field(name)
+        if name == "idempotency_key":
+            uid = self._job_uid
+            return f"{self.name}#{uid}" if uid else self._terms.item.idempotency_key
+        if name == "job":
+            return self.name.rpartition("/")[0]
+        if name == "worker_id":
+            return self._host.worker_id
+        if name == "deadline":
+            left = min(self._timeout_time - self._clock(), TIMEOUT_MAX)
+            return self._host.setting.now() + timedelta(seconds=left)
+        return super().field(name)
+
+    def context(self) -> Context:
+        """Not kept here: what is in a circle only the collector can free."""
+        return partly(self, self.name, self._terms.known)
+
+    # Plain functions
+
+    def run_sync(self) -> None:
+        """Calls the handler on this thread."""
+        self._lease.begun = now = self._clock()
+        if now - self._lease.received > START_WITHIN:
+            self.end(self._unstarted())
+            return
+        handler = self._known_handler()
+        try:
+            result = self._in_process(handler) if handler.in_process else self._on_thread(handler)
+        except BaseException as error:
+            self.end(self.from_error(error))
+        else:
+            self.end(result)
+
+    def _on_thread(self, handler: Handler) -> bytes:
+        context = self.context()
+        call = self._call(handler, context)
+        with context.entered():
+            context.check()
+            interrupt = Interrupt(self) if handler.interrupt else None
+            try:
+                value = call()
+            finally:
+                if interrupt is not None:
+                    interrupt.close()
+            return encoded_result(value, raw=handler.raw)
+
+    def _in_process(self, handler: Handler) -> bytes:
+        is_real = self._clock is boottime
+        work = _process.Work(
+            call=_ProcessCall(handler.name, handler.function, self._payload, handler.raw),
+            failure=functools.partial(handler.retry.failure, attempt=self._lease.attempt),
+            context=self.context(),
+            interrupt=handler.interrupt,
+            ends=self._timeout_time if is_real else None,
+        )
+        return _process.run(
+            work,
+            self,
+            grace=handler.grace,
+            deadline=(lambda: self._lease.deadline) if is_real else None,
+        )
+
+    # Async ones, as the runner sees them
+
+    def begin(self) -> Coroutine[Any, Any, Any] | None:
+        lease, handler = self._lease, self._handler
+        assert handler is not None, "only what has a handler is called"
+        lease.begun = now = self._clock()
+        if now - lease.received > START_WITHIN:
+            self._end_soon(self._unstarted())
+            return None
+        is_over = now >= lease.deadline or now >= self._timeout_time or self._cause is not None
+        if is_over and self.stopped() is not None:  # while it waited for its turn
+            self._end_soon(self.from_error(asyncio.CancelledError()))
+            return None
+        context = partly(self, self.name, self._terms.known)
+        enter(context)  # the runner gives each call context variables of its own
+        coroutine: Coroutine[Any, Any, Any]
+        if handler.takes_nothing and self._payload in _NO_ARGUMENTS:
+            coroutine = handler.function(context)
+        else:
+            coroutine = self._call(handler, context)()
+        return coroutine
+
+    def waits(self, task: asyncio.Task[None]) -> None:
+        """A stop cancels the task from now on; until now nothing else could run on this loop."""
+        loop = task.get_loop()
+
+        def cancel(cause: ControlFlow) -> None:
+            loop.call_soon_threadsafe(task.cancel, str(cause))
+
+        self.on_stop(cancel)
+
+    def done(self, value: Any, error: BaseException | None) -> None:
+        if error is None and value is None:  # most say nothing
+            self._host.ended.append((self._lease, b""))
+            return
+        report: Report
+        if error is None:
+            try:
+                report = encoded_result(value, raw=self._known_handler().raw)
+            except BaseException as unfit:
+                report = self.from_error(unfit)
+        elif isinstance(error, SystemExit):
+            exits = AttemptFailed(f"the handler exits: {text_of(error)}", kind="SystemExit")
+            exits.__cause__ = error
+            report = self.from_error(exits)
+        else:
+            report = self.from_error(error)
+        self._end_soon(report)
+
+    def _end_soon(self, report: Report) -> None:
+        """The runner has it handed over, together with what else ends about now."""
+        self._host.ended.append((self._lease, report))
+
+    # Both
+
+    def end(self, report: Report) -> None:
+        self._host.ends.put([(self._lease, report)])
+
+    def _known_handler(self) -> Handler:
+        assert self._handler is not None, "only what has a handler is called"
+        return self._handler
+
+    def _call(self, handler: Handler, context: Context) -> Callable[[], Any]:
+        return call_arguments(
+            handler.name, handler.function, context, self._payload, raw=handler.raw
+        )
+
+    # Reports
+
+    def _unstarted(self) -> Item:
+        return Item(lease=wire_lease(self._lease), released=True)
+
+    def failed(
+        self,
+        kind: str,
+        message: str,
+        *,
+        retryable: bool,
+        retry_after: timedelta | None = None,
+    ) -> Item:
+        item = Item(
+            lease=wire_lease(self._lease),
+            error=run_pb2.AttemptError(
+                kind=text_of(kind)[:ERROR_KIND_MAX], message=_shortened(encodable(message))
+            ),
+            retryable=retryable,
+        )
+        if retry_after is not None:
+            item.retry_after.CopyFrom(_convert.wire_duration(retry_after))
+        return item
+
+    def from_error(self, error: BaseException) -> Item:
+        """The report for an attempt that raised; one that was stopped is reported as that.
+
+        Never raises, whatever was raised by the handler: without a report the run would stay with
+        this worker, which renews its lease, until the attempt timeout.
+        """
+        try:
+            return self._from_error(error)
+        except BaseException:
+            with contextlib.suppress(Exception):
+                log.exception("%s: what the handler raised cannot be told", self.name)
+            return self.failed(UNREPORTABLE, _process.UNREPORTABLE_MESSAGE, retryable=True)
+
+    def _from_error(self, error: BaseException) -> Item:
+        run, attempt = self.name, self._lease.attempt
+        if self._host.setting.on_error is not None:
+            self._host.setting.on_error(run, attempt, error)
+        cause = self.stopped()
+        if isinstance(error, ControlFlow):
+            cause = error
+        elif cause is not None and not isinstance(error, asyncio.CancelledError):
+            log.warning("%s: raised while it was stopped", run, exc_info=error)
+        if cause is not None:
+            return self._from_stop(cause)
+        if not isinstance(error, AttemptFailed):
+            log.warning("%s: attempt %d failed", run, attempt, exc_info=error)
+        elif notes := getattr(error, "__notes__", None):  # of the process where it was raised
+            told = "\n".join(map(text_of, notes)).rstrip()
+            log.warning("%s: attempt %d failed\n%s", run, attempt, told)
+        else:
+            log.warning("%s: attempt %d: %s", run, attempt, text_of(error))
+        retry = Retry() if self._handler is None else self._handler.retry
+        failed = retry.failure(error, attempt)
+        return self.failed(
+            failed.kind,
+            str(failed),
+            retryable=failed.retryable,
+            retry_after=failed.retry_after,
+        )
+
+    def _from_stop(self, cause: ControlFlow) -> Item:
+        message = text_of(cause)
+        log.info("%s: attempt %d stopped: %s", self.name, self._lease.attempt, message)
+        if isinstance(cause, Cancelled):
+            return Item(lease=wire_lease(self._lease), cancelled=True)
+        if isinstance(cause, TimedOut):
+            return self.failed(TIMED_OUT, message or "timed out", retryable=True)
+        if isinstance(cause, Draining):
+            return self.failed(DRAINING, message or "the worker was stopped", retryable=True)
+        return self.failed(LEASE_LOST, message or "the lease was lost", retryable=True)
+
+
+@dataclass(frozen=True)
+class _ProcessCall:
+    """The call of a handler, as it travels to another process."""
+
+    name: str
+    function: _Function
+    payload: bytes
+    raw: bool
+
+    def __call__(self, context: Context) -> bytes:
+        call = call_arguments(self.name, self.function, context, self.payload, raw=self.raw)
+        return encoded_result(call(), raw=self.raw)
+
+
+def call_arguments(
+    name: str, function: _Function, context: Context, payload: bytes, *, raw: bool
+) -> Callable[[], Any]:
+    """The call of a handler, with its arguments; raises AttemptFailed if they do not fit."""
+    if raw:
+        return functools.partial(function, context, payload)
+    try:
+        arguments = json.loads(payload) if payload not in _NO_ARGUMENTS else {}
+    except ValueError as error:
+        raise AttemptFailed(
+            f"the payload is not JSON: {error}", kind=PAYLOAD_INVALID, retryable=False
+        ) from None
+    if not isinstance(arguments, dict):
+        raise AttemptFailed(
+            "the payload is not a JSON object, so it names no arguments",
+            kind=PAYLOAD_INVALID,
+            retryable=False,
+        )
+    try:
+        _check_fit(function, tuple(arguments))
+    except TypeError as error:
+        # Another worker, of a newer version, may take them: so another attempt can help.
+        raise AttemptFailed(
+            f"the payload does not fit handler {name!r}: {error}",
+            kind=ARGUMENTS_INVALID,
+        ) from None
+    return functools.partial(function, context, **arguments)
+
+
+def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
+    """Raises TypeError if a handler does not take arguments of these names."""
+    try:
+        _fits(function, names)
+    except TypeError:
+        # It does not; or the function cannot be looked up, so this says.
+        inspect.signature(function).bind(None, **dict.fromkeys(names))
+
+
+def _fits_alone(function: _Function) -> bool:
+    try:
+        _check_fit(function, ())
+    except (TypeError, ValueError):  # it does not, or nobody can say before it is called
+        return False
+    return True
+
+
+@functools.lru_cache(maxsize=1_024)
+def _fits(function: _Function, names: tuple[str, ...]) -> None:
+    inspect.signature(function).bind(None, **dict.fromkeys(names))
+
+
+def encoded_result(value: object, *, raw: bool) -> bytes:
+    """A handler's result as bytes; None is no result. Raises AttemptFailed if it cannot be kept."""
+    if value is None:
+        return b""
+    if raw and isinstance(value, bytes):
+        result = value
+    else:
+        try:
+            result = json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+        except (TypeError, ValueError) as error:
+            raise AttemptFailed(
+                f"the handler returned what is not JSON: {error}",
+                kind=RESULT_INVALID,
+                retryable=False,
+            ) from None
+    if len(result) > RESULT_BYTES_MAX:
+        raise AttemptFailed(
+            f"the handler returned {len(result)} bytes; at most {RESULT_BYTES_MAX} are kept:"
+            " store the rest elsewhere and return where",
+            kind=RESULT_INVALID,
+            retryable=False,
+        )
+    return result
+
+
+def _shortened(message: str) -> str:
+    if len(message) <= ERROR_MESSAGE_MAX:
+        return message
+    half = ERROR_MESSAGE_MAX // 2 - 16
+    left_out = len(message) - 2 * half
+    return f"{message[:half]}\n[... {left_out} more ...]\n{message[-half:]}"

@@ -1,0 +1,1 @@
+"""Batched versions of the most frequent commands. Results equal those of `rules`."""

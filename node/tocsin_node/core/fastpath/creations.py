@@ -1,0 +1,119 @@
+"""Many new jobs at once: what they have in common is read, checked and kept once.
+
+Owns no rule: unless all jobs of a command are new, within every limit and defined by nothing that
+other jobs, calendars or subscriptions have a say in, each is created by jobs.py as a single one
+is. Random batches, stored both ways, hold both to be the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
+from tocsin_node.core.model import Job, JobSpec, Phase
+from tocsin_node.core.rules import alerts, zones
+from tocsin_node.core.store.state import SHARED_MAX, State, count_namespaces
+
+_NO_REQUEST = RequestKey("", b"")  # of each job: the batch has one for all
+
+_T = TypeVar("_T")
+
+
+def create_all(state: State, command: CreateJobs) -> bool:
+    """Stores the jobs, if that takes no more than this; False: nothing was done."""
+    names, count = command.names, len(command.names)
+    templates = list(map(state.written, command.definitions))
+    plain = _are_plain(state, templates)
+    if not _has_room(state, names):
+        return False
+    if not plain and any(_is_special(state, each) for each in templates):
+        return False
+    index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
+    next_times = [state.shared_time(each) for each in command.next_times_ms]
+    watches = [None if plain else alerts.begun(each, now_ms=now_ms) for each in templates]
+    numbers = _each(command.numbers, count)
+    planned = [next_times[number] for number in numbers]
+    times = list(zip(planned, _due_times(planned, command.delays_ms), strict=True))
+    phases = {
+        each: Phase(index, index, now_ms, now_ms, mark_ms, mark_ms, mark_ms, *each)
+        for each in dict.fromkeys(times)
+    }
+    jobs = list(
+        map(
+            Job,
+            names,
+            [templates[number] for number in numbers],
+            [phases[each] for each in times],
+            _each(command.payloads, count),
+            [watches[number] for number in numbers],
+        )
+    )
+    state.add_jobs(names, jobs, indexed=not plain and any(map(state.is_indexed, templates)))
+    state.changed_jobs.update(zip(names, jobs, strict=True))
+    return True
+
+
+def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
+    """The same jobs one by one."""
+    names, count = command.names, len(command.names)
+    templates = [state.written(each) for each in command.definitions]
+    numbers = _each(command.numbers, count)
+    planned = [command.next_times_ms[number] for number in numbers]
+    due_times = _due_times(planned, command.delays_ms)
+    payloads = _each(command.payloads, count)
+    each = zip(names, numbers, planned, due_times, payloads, strict=True)
+    for name, number, next_ms, due_ms, payload in each:
+        spec = replace(templates[number], payload=payload)
+        plan = Plan(command.mark_time_ms, next_ms, due_ms)
+        yield CreateJob(_NO_REQUEST, name, spec, (), plan)
+
+
+def _has_room(state: State, names: list[str]) -> bool:
+    """Whether all names are free, and no limit is in the way."""
+    limits, count = state.limits, len(state.jobs) + len(names)
+    if count > limits.jobs or len(set(names)) < len(names):
+        return False
+    # A job that was deleted in this very entry has the uid that a new one of its name would get.
+    if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
+        return False
+    return count <= limits.jobs_per_namespace or all(
+        state.jobs_by_namespace[namespace] + more <= limits.jobs_per_namespace
+        for namespace, more in count_namespaces(names).items()
+    )
+
+
+def _are_plain(state: State, templates: list[JobSpec]) -> bool:
+    """Whether nothing but names and limits may forbid jobs of these definitions, and no index but
+    those of names and times has them. It is asked once of each definition, not in each batch.
+    """
+    zones_then, known = state.plain
+    if zones_then != state.zones or len(known) >= SHARED_MAX:
+        known = {}
+        state.plain = dict(state.zones), known
+    for template in templates:
+        if id(template) not in known:
+            if _is_special(state, template) or state.is_indexed(template):
+                return False
+            known[id(template)] = template  # which keeps its id from being another's
+    return True
+
+
+def _is_special(state: State, spec: JobSpec) -> bool:
+    """Whether more than names and limits may forbid such a job."""
+    if spec.after or spec.exclusions or spec.notify is not None:
+        return True
+    return zones.refusal(state, spec) is not None
+
+
+def _due_times(planned: list[int | None], delays_ms: list[int]) -> list[int | None]:
+    if delays_ms == [0]:
+        return planned
+    both = zip(planned, _each(delays_ms, len(planned)), strict=True)
+    return [at if at is None else at + more for at, more in both]
+
+
+def _each(values: list[_T], count: int) -> list[_T]:
+    return values * count if len(values) == 1 else values

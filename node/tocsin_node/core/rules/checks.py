@@ -1,0 +1,77 @@
+"""What commands ask alike: whether a request was seen before; and how the same refusals read.
+
+Owns the memory of requests, which makes repeating one harmless. Changes nothing else.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tocsin_node.core.command import RequestKey
+from tocsin_node.core.model import FINAL_STATES, Job, Request, Run
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.store.state import State
+
+
+def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Result | None:
+    """The answer to a request that was accepted before: its subject as it is now.
+
+    One that was first sent at a time of which requests have been forgotten is refused: it may be
+    one of them, and must not be done again.
+    """
+    if not key.id:  # one of many jobs, under the request of all
+        return None
+    known = state.requests.get(key.id)
+    if known is None:
+        if 0 < key.sent_time_ms <= state.request_floor_ms:
+            return Rejected(
+                Reason.REQUEST_EXPIRED,
+                f"request {key.id} was first sent so long ago that it may have been done and be "
+                "forgotten; look whether it was, and use another id if not",
+                {"floor_time_ms": str(state.request_floor_ms)},
+            )
+        return None
+    if known.digest != key.digest:
+        return Rejected(
+            Reason.REQUEST_ID_REUSED,
+            f"request id {key.id} was used for another request: choose another",
+            {"subject": known.subject},
+        )
+    return Applied(subjects.get(known.subject), repeated=True)
+
+
+def remember(state: State, key: RequestKey, subject: str) -> None:
+    if key.id:
+        state.remember(key.id, Request(key.digest, subject, state.index, state.time_ms))
+
+
+def stale(job: Job) -> Rejected:
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} changed meanwhile", etag(job))
+
+
+def ended(run: Run) -> bool:
+    return run.state in FINAL_STATES
+
+
+def etag(job: Job) -> dict[str, str]:
+    return {"current_etag": str(job.version)}
+
+
+def etag_mismatch(job: Job) -> Rejected:
+    return Rejected(Reason.ETAG_MISMATCH, f"job {job.name} is at version {job.version}", etag(job))
+
+
+def fenced(run: Run) -> Rejected:
+    return Rejected(
+        Reason.FENCED,
+        f"the lease on {run.name} is over or somebody else has it",
+        {"current_token": str(run.last_token)},
+    )
+
+
+def no_job(name: str) -> Rejected:
+    return Rejected(Reason.JOB_NOT_FOUND, f"no job {name}", {"job": name})
+
+
+def no_run(name: str) -> Rejected:
+    return Rejected(Reason.RUN_NOT_FOUND, f"no run {name}", {"run": name})

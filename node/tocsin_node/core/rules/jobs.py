@@ -1,0 +1,408 @@
+"""What is done to jobs: created, changed, deleted, paused, resumed, planned anew, triggered.
+
+Owns which change of a definition counts: one that was planned for the version and the mark that the
+job has now. Many new jobs that have nothing special about them creations.py stores together.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import (
+    ApplyJobs,
+    CancelDeleted,
+    CreateJob,
+    CreateJobs,
+    DeleteJob,
+    PauseJob,
+    Plan,
+    ReplanJob,
+    ReplanZones,
+    RequestKey,
+    ResumeJob,
+    TriggerJob,
+    UpdateJob,
+)
+from tocsin_node.core.fastpath import creations
+from tocsin_node.core.model import (
+    Cause,
+    Job,
+    Origin,
+    Phase,
+    WideKind,
+    adjusted,
+    first_stage,
+    namespace_of,
+    new_run,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import (
+    alerts,
+    bulk,
+    calendars,
+    checks,
+    dependants,
+    notifications,
+    occurrences,
+    runs,
+    zones,
+)
+from tocsin_node.core.store.state import State
+
+CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what became of a job of a batch, unless refused
+DELETED = "its job was deleted"
+DELETED_RUNS_MAX = 100  # that the entry of a deletion cancels; the leader goes on with the others
+
+
+def create_job(state: State, command: CreateJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+        return known
+    if (refused := cannot_create(state, command)) is not None:
+        return refused
+    if command.name in state.changed_jobs:
+        # Its uid would be that of the job that was deleted in this very entry.
+        return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
+    plan = state.shared_times(command.plan)
+    phase = Phase(
+        uid=state.index,
+        version=state.index,
+        create_time_ms=state.time_ms,
+        update_time_ms=state.time_ms,
+        anchor_time_ms=plan.mark_time_ms,
+        version_mark_time_ms=plan.mark_time_ms,
+        mark_time_ms=plan.mark_time_ms,
+        next_time_ms=plan.next_time_ms,
+        due_time_ms=plan.due_time_ms,
+    )
+    switch = alerts.begun(command.spec, now_ms=state.time_ms)
+    template, payload = state.shared(command.spec), command.spec.payload
+    job = Job(command.name, template, phase, payload, switch)
+    state.put_job(job)
+    if command.decisions:
+        state.begin_ledger(job.name, _first_decided_ms(command) - 1)
+        run_count = occurrences.decide_each(state, job, command.decisions)
+        job = occurrences.planned(job, command.plan, run_count=run_count)
+        state.put_job(job)
+    checks.remember(state, command.request, command.name)
+    return Applied(job)
+
+
+def cannot_create(state: State, command: CreateJob) -> Rejected | None:
+    old = state.jobs.get(command.name)
+    if old is not None and not old.deleted:
+        return Rejected(Reason.JOB_EXISTS, f"job {command.name} exists", {"job": command.name})
+    if old is not None:
+        return Rejected(
+            Reason.JOB_HAS_ACTIVE_RUNS,
+            f"job {command.name} was deleted, and a worker still holds one of its runs; "
+            "try again when it has stopped or its lease is over",
+        )
+    if len(state.jobs) >= state.limits.jobs:
+        return Rejected(Reason.QUOTA_EXCEEDED, f"the cluster holds {state.limits.jobs} jobs")
+    namespace = namespace_of(command.name)
+    if state.jobs_by_namespace[namespace] >= state.limits.jobs_per_namespace:
+        most = state.limits.jobs_per_namespace
+        return Rejected(Reason.QUOTA_EXCEEDED, f"namespace {namespace} holds {most} jobs")
+    if (refused := dependants.refusal(state, command.name, command.spec, None)) is not None:
+        return refused
+    if (refused := notifications.refusal(state, command.name, command.spec)) is not None:
+        return refused
+    if (refused := calendars.refusal(state, command.spec)) is not None:
+        return refused
+    return zones.refusal(state, command.spec)
+
+
+def _first_decided_ms(command: CreateJob) -> int:
+    """Where the ledger of a new job begins: at the oldest time that its creation decides."""
+    decided = [decision.first_ms for decision in command.decisions]
+    return min(
+        (time for time in decided if time is not None), default=command.plan.mark_time_ms + 1
+    )
+
+
+def update_job(state: State, command: UpdateJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+        return known
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if (stale := _stale_plan(state, job, command)) is not None:
+        return stale
+    if (refused := dependants.refusal(state, job.name, command.spec, job.spec)) is not None:
+        return refused
+    if (refused := notifications.refusal(state, job.name, command.spec)) is not None:
+        return refused
+    if (refused := calendars.refusal(state, command.spec)) is not None:
+        return refused
+    if (refused := zones.refusal(state, command.spec)) is not None:
+        return refused
+    job = occurrences.decide_all(state, job, command.decisions)
+    switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
+    template, payload = state.shared(command.spec), command.spec.payload
+    job = _begin_version(state, job, command.plan, template=template, payload=payload, watch=switch)
+    checks.remember(state, command.request, command.name)
+    return Applied(job)
+
+
+def apply_jobs(state: State, command: ApplyJobs) -> Result:
+    """Each job for itself; the request is remembered once, with what became of each.
+
+    Yields a result for each item, or its text; a repeat yields the text that `outcomes` made of
+    them.
+    """
+    if (known := _known_batch(state, command.request)) is not None:
+        return known
+    results = tuple(
+        item if isinstance(item, str) else _apply_job(state, item) for item in command.items
+    )
+    checks.remember(state, command.request, outcomes(results))
+    return Applied(results)
+
+
+def _apply_job(state: State, item: CreateJob | UpdateJob) -> Result:
+    return create_job(state, item) if isinstance(item, CreateJob) else update_job(state, item)
+
+
+def create_jobs(state: State, command: CreateJobs) -> Result:
+    """As `apply_jobs`; if all were created it yields no more than the text that says so."""
+    if (known := _known_batch(state, command.request)) is not None:
+        return known
+    if creations.create_all(state, command):
+        text = f"{len(command.names)}{CREATED}"
+        checks.remember(state, command.request, text)
+        return Applied(text)
+    results = tuple(create_job(state, each) for each in creations.singles(state, command))
+    checks.remember(state, command.request, outcomes(results))
+    return Applied(results)
+
+
+def _known_batch(state: State, key: RequestKey) -> Result | None:
+    """As `checks.known_request`, of many jobs: what became of each."""
+    known = checks.known_request(state, key, {})
+    if known is None or isinstance(known, Rejected):
+        return known
+    return Applied(state.requests[key.id].subject, repeated=True)
+
+
+def outcomes(results: Sequence[Result | str]) -> str:
+    """What became of the jobs of a request, as counts: `3+ 1= 1JOB_EXISTS`.
+
+    `+`: created; `~`: changed; `=`: it was so already; else why it was refused.
+    """
+    marks = [outcome_mark(result) for result in results]
+    return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
+
+
+def outcome_mark(result: Result | str) -> str:
+    if isinstance(result, str):
+        return result
+    if isinstance(result, Rejected):
+        return str(result.reason)
+    job = result.value
+    assert isinstance(job, Job), f"applying a job gave {job!r}"
+    return CREATED if job.uid == job.version else CHANGED
+
+
+def delete_job(state: State, command: DeleteJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+        return known
+    if (refused := cannot_delete(state, command)) is not None:
+        return refused
+    job = state.jobs[command.name]
+    names = _unfinished(state, job)
+    state.put_job(adjusted(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
+    for name in names[:DELETED_RUNS_MAX]:
+        runs.cancel(state, state.runs[name], DELETED)
+    runs.drop_if_gone(state, job.name)
+    checks.remember(state, command.request, command.name)
+    return Applied()
+
+
+def cannot_delete(state: State, command: DeleteJob) -> Rejected | None:
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if command.version and command.version != job.version:
+        return checks.etag_mismatch(job)
+    if not command.cancel_active and (names := _unfinished(state, job)):
+        return Rejected(
+            Reason.JOB_HAS_ACTIVE_RUNS,
+            f"job {job.name} has {len(names)} unfinished runs",
+            {"count": str(len(names))},
+        )
+    return None
+
+
+def _unfinished(state: State, job: Job) -> list[str]:
+    return [
+        name for name in state.runs_by_job.get(job.name, ()) if not checks.ended(state.runs[name])
+    ]
+
+
+def pause_job(state: State, command: PauseJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+        return known
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if (stale := _stale_plan(state, job, command)) is not None:
+        return stale
+    job = occurrences.decide_all(state, job, command.decisions)
+    job = adjusted(job, paused=True, pause_note=command.note)
+    job = _begin_version(state, job, command.plan)
+    checks.remember(state, command.request, command.name)
+    return Applied(job)
+
+
+def resume_job(state: State, command: ResumeJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+        return known
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if (stale := _stale_plan(state, job, command)) is not None:
+        return stale
+    job = occurrences.decide_all(state, job, command.decisions)
+    job = _begin_version(state, adjusted(job, paused=False, pause_note=""), command.plan)
+    checks.remember(state, command.request, command.name)
+    return Applied(job)
+
+
+def replan_job(state: State, command: ReplanJob) -> Result:
+    """A step of a wide change, see wide.py; refused if the job no longer waits for it."""
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    change = bulk.holding(state, job)
+    if change is None or change.id != command.change or change.kind is WideKind.TZDATA:
+        return _not_held(job)
+    until_ms = bulk.settle_until_ms(change, job)
+    named = (command.uid, command.version, command.mark_time_ms, command.calendars)
+    if named != (job.uid, job.version, job.mark_time_ms, bulk.calendars_after(state, change, job)):
+        return Rejected(Reason.STALE_PLAN, f"job {job.name} changed meanwhile", checks.etag(job))
+    mark_ms = command.plan.mark_time_ms
+    if mark_ms > until_ms or (command.settled and mark_ms != until_ms):
+        return Rejected(Reason.STALE_PLAN, f"job {job.name} is to be settled up to {until_ms}")
+    job = occurrences.decide_all(state, job, command.decisions)
+    if command.settled:
+        template = state.shared(replace(job.template, calendars=command.calendars))
+        job = _begin_version(state, job, command.plan, template=template)
+        bulk.count(state, change.id)
+    else:
+        job = occurrences.planned(job, command.plan, run_count=job.run_count)
+        state.put_job(job)
+    return Applied(job)
+
+
+def replan_zones(state: State, command: ReplanZones) -> Result:
+    """A step of a change of the zone database, see zones.py; decides nothing."""
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    change = bulk.holding(state, job)
+    if change is None or change.id != command.change or change.kind is not WideKind.TZDATA:
+        return _not_held(job)
+    named = (command.uid, command.version, command.mark_time_ms)
+    if named != (job.uid, job.version, job.mark_time_ms):
+        return checks.stale(job)
+    template = job.template
+    as_written = tuple(map(zones.bare, template.schedules))
+    planned = replace(
+        template,
+        schedules=command.schedules,
+        calendars=bulk.calendars_after(state, change, job),
+    )
+    if (
+        tuple(map(zones.bare, command.schedules)) != as_written
+        or command.plan.mark_time_ms != job.mark_time_ms
+        or zones.refusal(state, planned) is not None
+    ):
+        return checks.stale(job)
+    job = _begin_version(state, job, command.plan, template=state.shared(planned))
+    bulk.count(state, change.id)
+    return Applied(job)
+
+
+def _not_held(job: Job) -> Rejected:
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} does not wait for that change")
+
+
+def trigger_job(state: State, command: TriggerJob) -> Result:
+    if (known := checks.known_request(state, command.request, state.runs)) is not None:
+        return known
+    if (refused := cannot_trigger(state, command)) is not None:
+        return refused
+    job = state.jobs[command.name]
+    name = f"{job.name}/manual-{command.request.id}"
+    if name in state.runs:
+        # Its request id was forgotten before its run was: still the same trigger.
+        return Applied(state.runs[name], repeated=True)
+    begins = state.beginnings.get(command.payload)
+    if begins is None:
+        origin = Origin(
+            Cause.TRIGGER,
+            nominal_time_ms=None,
+            due_time_ms=state.time_ms,
+            create_time_ms=state.time_ms,
+            create_index=state.index,
+            payload=command.payload,
+        )
+        begins = state.beginnings[command.payload] = origin, first_stage(origin)
+    run = new_run(job, name, *begins)
+    state.put_run(run)
+    checks.remember(state, command.request, name)
+    return Applied(run)
+
+
+def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
+    if state.job(command.name) is None:
+        return checks.no_job(command.name)
+    if len(state.waiting) >= state.limits.pending_runs:
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"{state.limits.pending_runs} runs are waiting already"
+        )
+    return None
+
+
+def cancel_deleted(state: State, command: CancelDeleted) -> Result:
+    job = state.jobs.get(command.job)
+    if job is None or not job.deleted or job.uid != command.uid:
+        return checks.no_job(command.job)
+    for name in command.names:
+        run = state.runs.get(name)
+        if run is not None and run.job == job.name and not checks.ended(run):
+            runs.cancel(state, run, DELETED)
+    return Applied()
+
+
+def _stale_plan(
+    state: State, job: Job, command: UpdateJob | PauseJob | ResumeJob
+) -> Rejected | None:
+    """Refuses a plan that was made for another state of the job than the present one."""
+    if state.wide_active and bulk.holding(state, job) is not None:
+        return Rejected(
+            Reason.STALE_PLAN, f"job {job.name} waits for a wide change", checks.etag(job)
+        )
+    named = (command.uid, command.version, command.mark_time_ms)
+    if named == (job.uid, job.version, job.mark_time_ms):
+        return None
+    return checks.stale(job)
+
+
+def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
+    """The next version of a job, from the plan's mark on; what came before stays the last one's."""
+    job = adjusted(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
+    state.end_version(job)
+    job = adjusted(
+        replace(job, **changes),
+        version=state.index,
+        version_mark_time_ms=job.mark_time_ms,
+        update_time_ms=state.time_ms,
+    )
+    job = occurrences.planned(job, plan, run_count=job.run_count)
+    state.put_job(job)
+    return job

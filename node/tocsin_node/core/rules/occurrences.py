@@ -1,0 +1,306 @@
+"""What becomes of each nominal time of a job: a run, covered by another one, skipped or missed.
+
+Owns how a decision of the leader is carried out: it says which times are due, and this what the
+overlap policy, `max_runs` and the start deadline make of them in the very entry that counts. Each
+time is written to the job's ledger once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tocsin_node.core.batch import Fires
+from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
+from tocsin_node.core.model import (
+    Cause,
+    Job,
+    JobSpec,
+    Origin,
+    Outcome,
+    Overlap,
+    Stage,
+    adjusted,
+    changed,
+    first_stage,
+    new_run,
+    utc_name,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import bulk, calendars, checks, runs
+from tocsin_node.core.store.book import Book
+from tocsin_node.core.store.state import State
+
+_DONE = Applied()
+# Looking up a member of an enumeration costs more than what is done with it.
+_ALLOW, _RUN = Overlap.ALLOW, Outcome.RUN
+_MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
+_BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
+USED_UP = "max_runs"  # why the ledger says SKIPPED of what came after the last run
+QUEUE_ALL_MAX = 100  # runs of one job that wait under `queue_all`; the last one covers the rest
+
+
+def fire(state: State, command: Fire) -> Result:
+    return fire_job(state, command.name, command.uid, command.version, command)
+
+
+def fire_job(state: State, name: str, uid: int, version: int, fire: Fire | Fires) -> Result:
+    job = state.jobs.get(name)
+    if job is None or job.deleted:
+        return checks.no_job(name)
+    if job.paused:
+        return Rejected(Reason.STALE_PLAN, f"job {job.name} is paused")
+    if fire.mark_time_ms != job.mark_time_ms or uid != job.uid or version != job.version:
+        return checks.stale(job)
+    if state.wide_active and bulk.holding(state, job) is not None:
+        return checks.stale(job)
+    plan, now_ms = fire.plan, state.time_ms
+    early = plan.mark_time_ms > now_ms
+    for decision in fire.decisions:
+        if decision.due_time_ms > now_ms:
+            early = True
+    if early:
+        # What is only skipped has no due time, and must not be decided ahead of it either.
+        return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is not due yet")
+    run_count = decide_each(state, job, fire.decisions)
+    state.move_on([planned(job, plan, run_count=run_count)])
+    return _DONE
+
+
+def settle_job(state: State, command: SettleJob) -> Result:
+    job = state.job(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if job.paused or (command.uid, command.version, command.mark_time_ms) != (
+        job.uid,
+        job.version,
+        job.mark_time_ms,
+    ):
+        return checks.stale(job)
+    if state.wide_active and bulk.holding(state, job) is not None:
+        return checks.stale(job)
+    newest_ms = max(
+        (max(each.occurrence_ms or 0, each.behind_to_ms) for each in command.decisions), default=0
+    )
+    if max(newest_ms, command.plan.mark_time_ms) > state.time_ms:
+        return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is still to come")
+    run_count = decide_each(state, job, command.decisions)
+    state.move_on([planned(job, command.plan, run_count=run_count)])
+    return _DONE
+
+
+def decide_all(state: State, job: Job, decisions: tuple[Decision, ...]) -> Job:
+    """Decides in order; the job with what that used of `max_runs`, still without a new plan."""
+    return adjusted(job, run_count=decide_each(state, job, decisions))
+
+
+def decide_each(state: State, job: Job, decisions: tuple[Decision, ...]) -> int:
+    """Decides in order; how many occurrences of the job ran or were covered by then."""
+    run_count, max_runs = job.run_count, job.template.max_runs
+    for decision in decisions:
+        used_up = 0 < max_runs <= run_count
+        run_count += _decide(state, job, decision, used_up=used_up)
+    return run_count
+
+
+def _decide(state: State, job: Job, decision: Decision, *, used_up: bool) -> int:
+    """Writes what becomes of each nominal time of the decision, and makes its run, if any.
+
+    Args:
+        used_up: `max_runs` allows no further run.
+
+    Returns:
+        How many occurrences run or are covered.
+    """
+    behind = decision.behind_count or decision.stretches
+    if behind and decision.behind_outcome in _BEHIND_REASONS:
+        outcome = decision.behind_outcome
+        reason = decision.behind_reason or _BEHIND_REASONS[outcome]
+        _record_behind(state, job, decision, outcome, reason=reason)
+        decision, behind = replace(decision, behind_count=0, stretches=()), ()
+    occurrence_ms = decision.occurrence_ms
+    if occurrence_ms is None:
+        return 0
+    if used_up:
+        _record_behind(state, job, decision, Outcome.SKIPPED, reason=USED_UP)
+        _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=USED_UP)
+        return 0
+    if job.template.start_deadline_ms is not None and _starts_too_late(state, job, decision):
+        _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
+        _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
+        return 0
+    covering = _overlap(state, job)
+    if covering is None:
+        _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
+        _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
+        return 0
+    if covering:
+        _record_behind(state, job, decision, Outcome.COALESCED, run=covering)
+        _record(state, job, occurrence_ms, Outcome.COALESCED, run=covering)
+        run = state.runs[covering]
+        count = run.covers_count + _covered_count(decision)
+        origin = replace(run.origin, covers_to_ms=occurrence_ms, covers_count=count)
+        state.put_run(changed(replace(run, origin=origin), revision=state.index))
+    else:
+        origin, stage = beginning(state, decision, occurrence_ms)
+        run = new_run(job, f"{job.name}/{utc_name(occurrence_ms)}", origin, stage)
+        if behind:
+            _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
+        # A run that its start deadline may still end is named, so that its range stays apart and
+        # can become SKIPPED. When it has started or is cancelled, it gives the name up.
+        open_name = "" if job.template.start_deadline_ms is None else run.name
+        state.record(job, occurrence_ms, occurrence_ms, 1, _RUN, run=open_name)
+        if run.name not in state.runs:  # firing the same occurrence twice is a no-op
+            state.put_run(run)
+    return _covered_count(decision) if behind else 1
+
+
+def _starts_too_late(state: State, job: Job, decision: Decision) -> bool:
+    deadline_ms = job.template.start_deadline_ms
+    return deadline_ms is not None and state.time_ms > decision.due_time_ms + deadline_ms
+
+
+def _overlap(state: State, job: Job) -> str | None:
+    """What the overlap policy does with a new occurrence, read from the state in this very entry.
+
+    Returns:
+        Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
+    """
+    policy = job.template.overlap
+    if policy is _ALLOW:
+        return ""
+    book = state.book(job.name)
+    if book is None:
+        return ""
+    active, pending = book.active, book.pending
+    if not active and not pending:
+        return ""
+    if policy is Overlap.SKIP:
+        return None
+    if policy is Overlap.QUEUE_ALL and len(pending) < QUEUE_ALL_MAX:
+        return ""
+    if (covering := _covering(state, job, book)) is not None:
+        return covering
+    if policy is Overlap.CANCEL_RUNNING:
+        for name in sorted(active):
+            runs.cancel(state, state.runs[name], "a newer run of its job is due")
+    return ""
+
+
+def _covering(state: State, job: Job, book: Book) -> str | None:
+    """The newest waiting run that may stand for a further occurrence of its job.
+
+    Never one that was triggered, or that may have begun. And not one that an older definition made
+    to be executed otherwise: what the present one asks for would be done as the old one says.
+    """
+    if not book.scheduled_count:
+        return None
+    newest_first: Iterable[str] = book.scheduled
+    if book.shuffled:
+        newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
+    for name in newest_first:
+        run = state.runs[name]
+        if run.version == job.version or _executed_alike(state.spec_of(run), job.spec):
+            return name
+    return None
+
+
+def _place(state: State, name: str) -> tuple[int, str]:
+    return state.runs[name].nominal_time_ms or 0, name
+
+
+def _executed_alike(made: JobSpec, present: JobSpec) -> bool:
+    """Whether two definitions differ at most in when the job fires, not in what a run then does."""
+    return made is present or present == replace(
+        made,
+        schedules=present.schedules,
+        overlap=present.overlap,
+        misfire=present.misfire,
+        misfire_grace_ms=present.misfire_grace_ms,
+        catchup_limit=present.catchup_limit,
+        jitter_ms=present.jitter_ms,
+        max_runs=present.max_runs,
+        exclusions=present.exclusions,
+        on_excluded=present.on_excluded,
+        calendars=present.calendars,
+    )
+
+
+def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, Stage]:
+    """What runs begin with that an entry makes by a decision: the same objects for all of them."""
+    known = state.beginnings.get(decision)
+    if known is None:
+        alone = not (decision.behind_count or decision.stretches)
+        origin = Origin(
+            _MISFIRE if decision.late else _SCHEDULE,
+            nominal_time_ms=occurrence_ms,
+            due_time_ms=decision.due_time_ms,
+            create_time_ms=state.time_ms,
+            create_index=state.index,
+            covers_from_ms=occurrence_ms if alone else _covers_from_ms(decision, occurrence_ms),
+            covers_to_ms=occurrence_ms,
+            covers_count=1 if alone else _covered_count(decision),
+        )
+        known = state.beginnings[decision] = origin, first_stage(origin)
+    return known
+
+
+def _record_behind(
+    state: State, job: Job, decision: Decision, outcome: Outcome, *, run: str = "", reason: str = ""
+) -> None:
+    """Writes what is before the occurrence: as it says, but for what a calendar excludes."""
+    if decision.behind_count:
+        state.record(
+            job,
+            decision.behind_from_ms,
+            decision.behind_to_ms,
+            decision.behind_count,
+            outcome,
+            run=run,
+            reason=reason,
+        )
+    for each in decision.stretches:
+        state.record(
+            job,
+            each.from_ms,
+            each.to_ms,
+            each.count,
+            Outcome.SKIPPED if each.excluded else outcome,
+            run="" if each.excluded else run,
+            reason=calendars.EXCLUDED if each.excluded else reason,
+        )
+
+
+def _covers_from_ms(decision: Decision, occurrence_ms: int) -> int:
+    """The oldest nominal time that the occurrence stands for."""
+    if decision.behind_count:
+        return decision.behind_from_ms
+    covered = (each.from_ms for each in decision.stretches if not each.excluded)
+    return next(covered, occurrence_ms)
+
+
+def _covered_count(decision: Decision) -> int:
+    """How many nominal times the occurrence stands for, itself included."""
+    if not decision.stretches:
+        return decision.behind_count + 1
+    return sum(each.count for each in decision.stretches if not each.excluded) + 1
+
+
+def _record(
+    state: State, job: Job, time_ms: int, outcome: Outcome, *, run: str = "", reason: str = ""
+) -> None:
+    state.record(job, time_ms, time_ms, 1, outcome, run=run, reason=reason)
+
+
+def planned(job: Job, plan: Plan, *, run_count: int) -> Job:
+    """The job with a plan. Once `max_runs` is used up no further time comes, and the mark rests."""
+    finished = 0 < job.template.max_runs <= run_count
+    mark_ms = plan.mark_time_ms
+    return adjusted(
+        job,
+        mark_time_ms=mark_ms if mark_ms > job.mark_time_ms else job.mark_time_ms,
+        next_time_ms=None if finished else plan.next_time_ms,
+        due_time_ms=None if finished else plan.due_time_ms,
+        run_count=run_count,
+    )

@@ -1,0 +1,435 @@
+"""What becomes of a run: granted, completed, released, expired, cancelled, retried, forgotten.
+
+Owns the transitions that machine.py draws, for one run at a time; usual.py takes the usual ones of
+many together. What a lease and an attempt become in each is said in lease.py. Refuses to know what
+makes a run: occurrences.py, jobs.py and backfill.py do.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from tocsin_node.core.batch import Grants
+from tocsin_node.core.command import (
+    NOTIFY_SCHEMA,
+    CancelRuns,
+    Complete,
+    Expire,
+    Grant,
+    Lapse,
+    LeaseUsed,
+    Release,
+    RequestKey,
+    RetryRuns,
+    SaveCheckpoint,
+    SweepRuns,
+)
+from tocsin_node.core.model import AttemptOutcome, Lease, Outcome, Request, Run, RunState, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications
+from tocsin_node.core.rules import lease as leases
+from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.core.store.book import Book
+from tocsin_node.core.store.state import State
+
+_SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
+_RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
+CHECKPOINT_BYTES_MAX = 16 * 1024
+DEADLINE = "deadline"  # why the ledger says SKIPPED of what started too late
+LAPSED = "start deadline passed"
+
+
+def grant(state: State, command: Grant) -> Result:
+    return grant_run(state, command.run, command)
+
+
+def grant_run(state: State, name: str, grant: Grant | Grants) -> Result:
+    run = state.runs.get(name)
+    if run is None:
+        return checks.no_run(name)
+    if (refusal := leases.blocked(state, run, now_ms=state.time_ms)) is not None:
+        return refusal
+    # Two in one entry would carry its index both, and a token must order those that exclude others.
+    index, book = state.index, state.book_of(run)
+    if book.granted_index == index and (run.last_token == index or book.excludes):
+        return Rejected(Reason.BLOCKED, f"job {run.job} had a grant in the same entry")
+    limited = limits.is_limited(state, run.job, book)
+    if limited or state.alone_index == index:
+        for cell in book.cells:
+            # Also if the limit that the first one was granted under has changed or gone since.
+            if cell.alone_index == index or (
+                cell.granted_index == index and limits.most_held(state, run, cell.scope) == 1
+            ):
+                message = f"{limits.words(cell.scope)} had a grant in the same entry"
+                limit = f"{cell.scope[0]}/{cell.scope[1]}"
+                return Rejected(Reason.BLOCKED, message, {"limit": limit})
+    if limited:
+        for cell in book.cells:
+            if limits.most_held(state, run, cell.scope) == 1:
+                cell.alone_index = state.alone_index = index
+        limits.spend(state, run)
+    spec = book.template
+    if spec.start_deadline_ms is not None:
+        _close_ranges(state, run)
+    lease = Lease(
+        index,
+        run.attempt_count + 1,
+        grant.worker_id,
+        grant.instance_id,
+        state.time_ms,
+        spec.lease_duration_ms,
+    )
+    held = replace(run, stage=leases.granted(run.stage, lease, index=index), herd=None)
+    book.granted_index = index
+    state.hold_runs({run.name: held}, {run.name: book})
+    return Applied(held)
+
+
+def complete(state: State, command: Complete) -> Result:
+    if command.outcome is _SUCCEEDED:
+        return succeed(state, command.run, command.token, command.result)
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if run.lease is None or run.lease.token != command.token:
+        return _answer_without_lease(state, run, command.token, command.outcome)
+    ended = leases.end_attempt(
+        run,
+        command.outcome,
+        now_ms=state.time_ms,
+        index=state.index,
+        error_kind=command.error_kind,
+        error_message=command.error_message,
+    )
+    ended = leases.after_failure(
+        state,
+        ended,
+        index=state.index,
+        retryable=command.retryable,
+        retry_after_ms=command.retry_after_ms,
+    )
+    _settle_run(state, ended)
+    return Applied(ended)
+
+
+def succeed(state: State, name: str, token: int, result: bytes) -> Result:
+    run = state.runs.get(name)
+    if run is None:
+        return checks.no_run(name)
+    if run.lease is None or run.lease.token != token:
+        return _answer_without_lease(state, run, token, _SUCCEEDED)
+    stage = leases.succeeded(run.stage, now_ms=state.time_ms, index=state.index)
+    ended = replace(run, stage=stage, result=result, herd=None)
+    book = state.book_of(ended)
+    state.end_runs({ended.name: ended}, {ended.name: book})
+    _after_end(state, ended, book)
+    return Applied(ended)
+
+
+def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
+    """The same report twice is acknowledged; any other report without the live lease is refused."""
+    for attempt in reversed(run.attempts):
+        if attempt.token == token and attempt.outcome is outcome:
+            return Applied(run, repeated=True)
+    state.put_run(leases.refuse(run, token=token, now_ms=state.time_ms, index=state.index))
+    return checks.fenced(run)
+
+
+def release(state: State, command: Release) -> Result:
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if run.lease is None or run.lease.token != command.token:
+        return checks.fenced(run)
+    run = leases.release(state, run, index=state.index, reason=command.reason)
+    _settle_run(state, run)
+    return Applied(run)
+
+
+def expire(state: State, command: Expire) -> Result:
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if run.lease is None or run.lease.token != command.token:
+        return checks.fenced(run)
+    return Applied(end_lease(state, run))
+
+
+def end_lease(state: State, run: Run, why: str = "") -> Run:
+    """The run after its lease has ended without a report, which uses the attempt."""
+    ended = leases.end_attempt(
+        run,
+        AttemptOutcome.LEASE_EXPIRED,
+        now_ms=state.time_ms,
+        index=state.index,
+        error_message=why,
+    )
+    ended = leases.after_failure(state, ended, index=state.index, retryable=True)
+    _settle_run(state, ended)
+    return ended
+
+
+def lapse(state: State, command: Lapse) -> Result:
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if leases.deadline_ms(state, run) is None:
+        return Rejected(Reason.NOT_READY, f"no start deadline can end run {run.name}")
+    if not leases.past_deadline(state, run, now_ms=state.time_ms):
+        return Rejected(Reason.NOT_DUE, f"run {run.name} may still start")
+    if run.covers_from_ms is not None and run.covers_to_ms is not None:
+        state.rewrite_ranges(
+            run.job,
+            run.name,
+            run.covers_from_ms,
+            run.covers_to_ms,
+            lambda kept: replace(
+                kept, outcome=Outcome.SKIPPED, run="", reason=DEADLINE, index=state.index
+            ),
+        )
+    run = leases.finish(
+        run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=LAPSED
+    )
+    _settle_run(state, run)
+    return Applied(run)
+
+
+def _close_ranges(state: State, run: Run) -> None:
+    """No start deadline can end the run any more, so the ledger's RUN is final."""
+    if leases.deadline_ms(state, run) is not None and run.nominal_time_ms is not None:
+        state.rewrite_ranges(
+            run.job,
+            run.name,
+            run.nominal_time_ms,
+            run.nominal_time_ms,
+            lambda kept: replace(kept, run="") if kept.outcome is Outcome.RUN else kept,
+        )
+
+
+def lease_used(state: State, command: LeaseUsed) -> Result:
+    """Ends nothing: what is used up, the leader says by an Expire."""
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if run.lease is None or run.lease.token != command.token:
+        return checks.fenced(run)
+    used_ms = min(max(command.used_ms, 0), run.lease.duration_ms)
+    run = changed(run, lease=replace(run.lease, used_ms=used_ms), revision=state.index)
+    state.put_run(run)
+    return Applied(run)
+
+
+def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
+    run = state.runs.get(command.run)
+    if run is None:
+        return checks.no_run(command.run)
+    if run.lease is None or run.lease.token != command.token:
+        return checks.fenced(run)
+    if len(command.data) > CHECKPOINT_BYTES_MAX:
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"a checkpoint has at most {CHECKPOINT_BYTES_MAX} bytes"
+        )
+    run = changed(run, checkpoint=command.data, revision=state.index)
+    state.put_run(run)
+    return Applied(run)
+
+
+def cancel_runs(state: State, command: CancelRuns) -> Result:
+    if (known := checks.known_request(state, command.request, {})) is not None:
+        return _same_refusals(state, command.request, known)
+    refusals: list[Reason | None] = []
+    for name in command.names:
+        refused = cannot_cancel(state, name)
+        refusals.append(refused)
+        if refused is None:
+            cancel(state, state.runs[name], command.reason or "cancelled by request")
+    checks.remember(state, command.request, _refusals_text(refusals))
+    return Applied(tuple(refusals))
+
+
+def cannot_cancel(state: State, name: str) -> Reason | None:
+    """Why a run cannot be asked to end; None when it can."""
+    run = state.runs.get(name)
+    if run is None:
+        return Reason.RUN_NOT_FOUND
+    return Reason.RUN_FINISHED if checks.ended(run) else None
+
+
+def retry_runs(state: State, command: RetryRuns) -> Result:
+    if (known := checks.known_request(state, command.request, {})) is not None:
+        return _same_refusals(state, command.request, known)
+    refusals: list[Reason | None] = []
+    for name in command.names:
+        refused = cannot_retry(state, name)
+        refusals.append(refused)
+        if refused is None:
+            state.put_run(anew(state, state.runs[name]))
+    checks.remember(state, command.request, _refusals_text(refusals))
+    return Applied(tuple(refusals))
+
+
+def _refusals_text(refusals: Sequence[Reason | None]) -> str:
+    """What became of each run of a request, as counts in their order: `3+ 1RUN_NOT_FOUND`."""
+    marks = ["+" if reason is None else str(reason) for reason in refusals]
+    return " ".join(f"{len(list(same))}{mark}" for mark, same in itertools.groupby(marks))
+
+
+def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
+    """The answer to a request about many runs, as it was given first."""
+    if isinstance(known, Rejected):
+        return known
+    refusals: list[Reason | None] = []
+    for part in state.requests[key.id].subject.split():
+        mark = part.lstrip("0123456789")
+        reason = None if mark == "+" else Reason(mark)
+        refusals += [reason] * int(part[: len(part) - len(mark)])
+    return Applied(tuple(refusals), repeated=True)
+
+
+def sweep_runs(state: State, command: SweepRuns) -> Result:
+    known = state.requests.get(command.request.id)
+    if known is None or known.digest != command.request.digest:
+        if (refused := checks.known_request(state, command.request, {})) is not None:
+            return refused
+        known = Request(command.request.digest, "", state.index, state.time_ms)
+    swept = Sweep.read(known.subject)
+    if swept.done:
+        return Applied(swept, repeated=True)
+    changed_count = 0
+    for name in command.names:
+        run = state.runs.get(name)
+        if run is None or not concerns(state, run, retry=command.retry, index=known.index):
+            continue
+        if not command.retry:
+            cancel(state, run, command.reason or "cancelled by request")
+        elif len(state.waiting) < state.limits.pending_runs:
+            state.put_run(anew(state, run))
+        else:
+            continue
+        changed_count += 1
+    swept = Sweep(
+        swept.matched_count + len(command.names), swept.changed_count + changed_count, command.last
+    )
+    request = replace(known, subject=swept.words())
+    if command.request.id in state.requests:
+        state.rewrite_request(command.request.id, request)
+    else:
+        state.remember(command.request.id, request)
+    return Applied(swept)
+
+
+def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
+    """Whether a wide request, taken up by the entry at `index`, still has to change a run.
+
+    Not one that came after it, nor one that it has changed already and that has ended anew.
+    """
+    if not retry:
+        return not checks.ended(run) and not run.cancel_requested and run.create_index <= index
+    return (
+        checks.ended(run)
+        and run.end_index < index
+        and cannot_retry(state, run.name) in (None, Reason.QUOTA_EXCEEDED)
+    )
+
+
+def cannot_retry(state: State, name: str) -> Reason | None:
+    """Why a run cannot be made to wait again by hand; None when it can."""
+    run = state.runs.get(name)
+    if run is None or state.job(run.job) is None:
+        return Reason.RUN_NOT_FOUND
+    if not checks.ended(run):
+        return Reason.RUN_NOT_ENDED
+    if run.state is RunState.SUCCEEDED:
+        return Reason.RUN_SUCCEEDED
+    if run.nominal_time_ms is not None and run.reason == LAPSED:
+        return Reason.RUN_LAPSED
+    if len(state.waiting) >= state.limits.pending_runs:
+        return Reason.QUOTA_EXCEEDED
+    return None
+
+
+def anew(state: State, run: Run) -> Run:
+    """The run as if it was made now, but for what is known of its earlier attempts."""
+    # One that was cancelled while its jitter kept it waiting is no earlier for that.
+    soonest_ms = run.due_time_ms if state.schema >= _RETRIES_WHEN_DUE else 0
+    return changed(
+        run,
+        state=RunState.PENDING,
+        ready_time_ms=max(state.time_ms, soonest_ms),
+        attempt_count=0,
+        release_count=0,
+        cancel_requested=False,
+        reason="",
+        end_time_ms=None,
+        end_index=0,
+        hand_retry_count=run.hand_retry_count + 1,
+        revision=state.index,
+    )
+
+
+def cancel(state: State, run: Run, reason: str) -> None:
+    """No grant follows. A run that nobody holds ends at once, a held one with its lease."""
+    if run.cancel_requested:
+        return
+    _close_ranges(state, run)
+    run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
+    if run.lease is None:
+        run = leases.finish(
+            run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=reason
+        )
+    _settle_run(state, run)
+
+
+def _settle_run(state: State, run: Run) -> None:
+    """Stores a changed run; when it ended, applies retention, and buries a deleted job."""
+    state.put_run(run)
+    if checks.ended(run):
+        _after_end(state, run, state.book_of(run))
+    elif state.subscriptions:
+        notifications.attempt_ended(state, run)
+
+
+def _after_end(state: State, run: Run, book: Book) -> None:
+    if state.dependants:
+        dependants.start(state, run)
+    if state.subscriptions:
+        notifications.run_ended(state, run)
+    job = state.jobs[run.job]
+    if job.watch is not None:
+        alerts.set_back(state, run)
+    if len(book.done) + len(book.failed) > state.limits.runs_per_job:
+        state.retain(book)
+    if job.deleted:
+        drop_if_gone(state, run.job)
+
+
+def retain_all(state: State) -> None:
+    """Drops the runs that ended first, while there are too many or they are too old.
+
+    What the entry may not drop any more goes with the next one, whatever that is.
+    """
+    finished, bounds = state.finished, state.limits
+    oldest_ms = state.time_ms - bounds.run_retention_ms
+
+    def goes(name: str) -> bool:
+        ended_ms = state.runs[name].end_time_ms or 0
+        return len(finished) > bounds.finished_runs or ended_ms < oldest_ms
+
+    # Most entries drop none, and then one name is all that is looked at.
+    while finished and state.run_drops_left > 0 and goes(finished.oldest(1)[0]):
+        for name in finished.oldest(state.run_drops_left):
+            if not goes(name):
+                return
+            state.retire_run(name)
+
+
+def drop_if_gone(state: State, name: str) -> None:
+    """A tombstone goes when the last lease of its job has ended."""
+    job = state.jobs.get(name)
+    if job is None or not job.deleted:
+        return
+    if all(checks.ended(state.runs[run]) for run in state.runs_by_job.get(name, ())):
+        state.drop_job(name)

@@ -1,0 +1,1 @@
+"""Assigns pending runs to workers."""

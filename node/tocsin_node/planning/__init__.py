@@ -1,0 +1,1 @@
+"""Pure functions that compute which occurrences are due, and check or explain past ones."""

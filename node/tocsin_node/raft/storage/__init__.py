@@ -1,0 +1,1 @@
+"""A node's data folder: identity, journal, snapshots and disk reserve."""

@@ -1,0 +1,1 @@
+"""The services of the API: proto requests in, proto responses out."""

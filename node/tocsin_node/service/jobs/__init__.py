@@ -1,0 +1,1 @@
+"""JobService: job definitions, triggers, backfills and history."""

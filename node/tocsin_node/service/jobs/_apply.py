@@ -1,0 +1,306 @@
+"""ApplyJobs: many definitions in one call, stored in a few log entries.
+
+Owns the cutting of a batch into parts, each of which is one command under a request id of its own,
+made of the caller's. Where a part ends depends on the request alone, so that a repeat of it is cut
+alike and finds what was done. One job's refusal is that job's result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+from google.protobuf.message import DecodeError
+from msgspec.structs import replace
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.api._forward import MESSAGE_BYTES_MAX
+from tocsin_node.config import Config
+from tocsin_node.core import command as commands
+from tocsin_node.core.command import RequestKey, digest
+from tocsin_node.core.model import JobSpec
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
+from tocsin_node.planning import planner
+from tocsin_node.replica import Replica
+from tocsin_node.service import status
+from tocsin_node.service.base import all_answers, settled
+from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
+
+JOBS_MAX = 1_000  # of one call
+PART_JOBS = 250  # of one command: applying it is one step of the event loop
+PART_BYTES = 128 * 1024
+LOOK_EVERY = 50  # jobs read between two turns of the event loop
+
+NO_REQUEST = RequestKey("", b"")
+
+Item = commands.CreateJob | commands.UpdateJob
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What became of one job of a call."""
+
+    created: bool = False
+    changed: bool = False
+    refusal: RequestError | None = None
+
+
+_CREATED = Outcome(created=True, changed=True)
+
+Batch = commands.ApplyJobs | commands.CreateJobs
+Create = Callable[[RequestKey, Sequence[Wanted]], commands.CreateJobs | None]
+Decide = Callable[[Wanted], Item | None]
+_Part = list[tuple[int, Wanted]]  # with the place of each in the call
+
+
+class Reader:
+    """Reads definitions; many of them are of one shape: alike but for their names and payloads."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._payload_bytes_max = config.limits.payload_bytes
+        self._known: dict[bytes, JobSpec] = {}
+
+    def read(self, job: job_pb2.Job, field: str) -> Wanted:
+        """One definition; the message is as before, since it may have to go to another leader.
+
+        Raises:
+            RequestError: with everything that is wrong in it.
+        """
+        own_name, etag, payload = job.name, job.etag, job.payload
+        faults = Violations()
+        name = admission.job_name(own_name, f"{field}.name", faults)
+        # What is left without what each job has for itself is the same for all of a shape.
+        job.name, job.payload = "", b""
+        if etag:
+            job.etag = 0
+            admission.etag(etag, f"{field}.etag", faults)
+        written = job.SerializeToString(deterministic=True)
+        job.name, job.payload = own_name, payload
+        if etag:
+            job.etag = etag
+        shape = self._known.get(written)
+        if shape is None:
+            shape = self._read_shape(job, written, field, faults)
+        elif len(payload) > self._payload_bytes_max:
+            admission.payload(
+                payload, f"{field}.payload", faults, bytes_max=self._payload_bytes_max
+            )
+        if faults.found:
+            faults.refuse_if_any()
+        size_bytes = len(name) + len(written) + len(payload)
+        return Wanted(name, shape, written, payload, etag, size_bytes)
+
+    def read_columns(
+        self, columns: job_pb2.ApplyJobsRequest.Columns
+    ) -> Iterator[Wanted | RequestError]:
+        """Definitions by column, one after the other, as `read` does.
+
+        Raises:
+            RequestError: the columns do not belong together.
+        """
+        names, payloads, written = columns.names, columns.payloads, list(columns.definitions)
+        if len(columns.places) != len(names):
+            raise refuse_field("columns.places", len(columns.places), f"{len(names)}, as names")
+        if len(payloads) not in (0, len(names)):
+            raise refuse_field("columns.payloads", len(payloads), f"none or {len(names)}, as names")
+        if names and not 0 <= min(columns.places) <= max(columns.places) < len(written):
+            allowed = f"places of {len(written)} definitions"
+            raise refuse_field("columns.places", max(columns.places), allowed)
+        # A definition may have to be read for each of its jobs, as if there was a message for it.
+        read_bytes = sum(len(written[place]) for place in columns.places)
+        if read_bytes > MESSAGE_BYTES_MAX:
+            allowed = f"{MESSAGE_BYTES_MAX} bytes, each counted for every job that has it"
+            raise refuse_field("columns.definitions", f"{read_bytes} bytes", allowed)
+        shapes = [self._known.get(each) for each in written]
+        each = zip(names, columns.places, payloads or [b""] * len(names), strict=True)
+        for number, (name, place, payload) in enumerate(each):
+            shape, definition = shapes[place], written[place]
+            full = admission.full_name(name)
+            if shape is not None and full and len(payload) <= self._payload_bytes_max:
+                size_bytes = len(full) + len(definition) + len(payload)
+                yield Wanted(full, shape, definition, payload, 0, size_bytes)
+                continue
+            try:
+                job = job_pb2.Job.FromString(definition)
+                job.name, job.payload = name, payload
+                yield self.read(job, f"jobs[{number}]")
+            except DecodeError:
+                yield refuse_field(f"columns.definitions[{place}]", "bytes", "a serialized Job")
+            except RequestError as refusal:
+                yield refusal
+            shapes[place] = self._known.get(definition)
+
+    def _read_shape(
+        self, job: job_pb2.Job, written: bytes, field: str, faults: Violations
+    ) -> JobSpec:
+        before = len(faults.found)
+        spec = admission.job_spec(job, faults, self._config, field=field)
+        shape = replace(spec, payload=b"")
+        # Calendars and watched jobs are named relative to the job's namespace.
+        if len(faults.found) == before and not spec.exclusions and spec.notify is None:
+            if len(self._known) >= SHAPES_MAX:
+                self._known.clear()
+            self._known[written] = shape
+        return shape
+
+
+class Applying:
+    """One call under way."""
+
+    def __init__(self, replica: Replica, request_id: str, *, sent_ms: int, timeout_s: float):
+        self._replica = replica
+        self._request_id = request_id
+        self._sent_ms = sent_ms
+        self._timeout_s = timeout_s
+
+    async def apply(
+        self,
+        wanted: Sequence[Wanted | RequestError],
+        create: Create,
+        decide: Decide,
+        *,
+        rounds: int,
+    ) -> list[Outcome]:
+        """Stores what is asked; outcomes in order.
+
+        Args:
+            wanted: definitions, or why one could not be read.
+            create: the command that makes several jobs, if none is there and they are much alike.
+            decide: the command that makes a job what is wanted, None if it is so already. Asked
+                again, up to `rounds` times, while others change the same job.
+
+        Raises:
+            RequestError, RaftError: of a part nothing is known; the same request may be repeated.
+        """
+        done: dict[int, Outcome] = {}
+        open_: dict[int, Wanted] = {}
+        for place, one in enumerate(wanted):
+            if isinstance(one, RequestError):
+                done[place] = Outcome(refusal=one)
+            else:
+                open_[place] = one
+        for round_ in range(rounds):
+            parts = list(_parts(open_))
+            # One after the other into the log, since a job may come after one before it.
+            stored: list[asyncio.Future[list[Outcome]]] = []
+            try:
+                for number, part in enumerate(parts):
+                    key = self._key(f"{round_}.{number}", part)
+                    command, refused = await self._decide(key, part, create, decide)
+                    stored.append(asyncio.ensure_future(self._store(command, part, refused)))
+            finally:
+                answers = await asyncio.gather(*stored, return_exceptions=True)
+            moved: dict[int, Wanted] = {}
+            outcomes = all_answers(answers, begun=any(each.changed for each in done.values()))
+            for part, answer in zip(parts, outcomes, strict=True):
+                for (place, one), outcome in zip(part, answer, strict=True):
+                    done[place] = outcome
+                    if outcome.refusal is not None and outcome.refusal.reason in _MOVED:
+                        moved[place] = one
+            open_ = moved
+        return [done[place] for place in range(len(wanted))]
+
+    def _key(self, suffix: str, part: _Part) -> RequestKey:
+        body = [(one.name, one.written, one.payload, one.etag) for _, one in part]
+        return RequestKey(f"{self._request_id}.{suffix}", digest("ApplyJobs", body), self._sent_ms)
+
+    async def _decide(
+        self, key: RequestKey, part: _Part, create: Create, decide: Decide
+    ) -> tuple[Batch, dict[int, RequestError]]:
+        """The command for a part, and what refused some of its jobs, by place."""
+        created = create(key, [one for _, one in part])
+        if created is not None:
+            return created, {}
+        items: list[Item | str] = []
+        refused: dict[int, RequestError] = {}
+        for number, (place, one) in enumerate(part):
+            try:
+                try:
+                    item = decide(one)
+                except planner.Backlog:
+                    again = functools.partial(decide, one)
+                    item = await settled(again, self._replica, timeout=self._timeout_s)
+                items.append(item or UNCHANGED)
+            except RequestError as refusal:
+                refused[place] = refusal
+                items.append(refusal.reason)
+            if number % LOOK_EVERY == LOOK_EVERY - 1:
+                await asyncio.sleep(0)
+        return commands.ApplyJobs(key, tuple(items)), refused
+
+    async def _store(
+        self, command: Batch, part: _Part, refused: dict[int, RequestError]
+    ) -> list[Outcome]:
+        results: list[tuple[str, Result | None]]
+        if (said := _all_said(command)) and command.request.id not in self._replica.state.requests:
+            # Nothing is written, and what is answered is true only if this node still leads.
+            await self._replica.engine.read_barrier(timeout=self._timeout_s)
+            results = [(mark, None) for mark in said]
+        else:
+            applied = await self._replica.execute(command, timeout=self._timeout_s)
+            if applied.value == f"{len(part)}{CREATED}":
+                return [_CREATED] * len(part)
+            results = _results(applied)
+        return [
+            _outcome(one.name, mark, result, refused.get(place))
+            for (place, one), (mark, result) in zip(part, results, strict=True)
+        ]
+
+
+def _all_said(command: Batch) -> list[str]:
+    """What became of each job of a command that changes none; nothing if it changes any."""
+    if isinstance(command, commands.CreateJobs):
+        return []
+    said = [item for item in command.items if isinstance(item, str)]
+    return said if len(said) == len(command.items) else []
+
+
+# Another change of the same job came first; the next round decides on what it left.
+_MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
+
+
+def _outcome(name: str, mark: str, result: Result | None, refused: RequestError | None) -> Outcome:
+    if mark in (CREATED, CHANGED, UNCHANGED):
+        return Outcome(created=mark == CREATED, changed=mark != UNCHANGED)
+    if isinstance(result, Rejected):
+        return Outcome(refusal=status.of_rejected(result))
+    if refused is not None and refused.reason == mark:
+        return Outcome(refusal=refused)
+    message = f"job {name} was refused when this was first asked"
+    return Outcome(refusal=RequestError(mark, message, detail={"job": name}))
+
+
+def _results(applied: Applied) -> list[tuple[str, Result | None]]:
+    """A mark for each item of a command, and its result unless the command is a repeat."""
+    value = applied.value
+    if isinstance(value, str):
+        return [(mark, None) for count, mark in _counted(value) for _ in range(count)]
+    assert isinstance(value, tuple), f"applying jobs gave {value!r}"
+    return [(outcome_mark(result), result) for result in value]
+
+
+def _counted(text: str) -> Iterator[tuple[int, str]]:
+    """Reads what `jobs.outcomes` wrote."""
+    for word in text.split():
+        digits = "".join(itertools.takewhile(str.isdigit, word))
+        yield int(digits), word.removeprefix(digits)
+
+
+def _parts(wanted: dict[int, Wanted]) -> Iterator[_Part]:
+    part: list[tuple[int, Wanted]] = []
+    size_bytes = 0
+    for place, one in wanted.items():
+        if part and (len(part) >= PART_JOBS or size_bytes + one.size_bytes > PART_BYTES):
+            yield part
+            part, size_bytes = [], 0
+        part.append((place, one))
+        size_bytes += one.size_bytes
+    if part:
+        yield part

@@ -1,0 +1,282 @@
+"""The calls of JobService that make runs now: one, many, and as many as come on a stream.
+
+Triggers that are here together are checked, proposed and answered together, each for itself: a
+thousand of them cost one entry of the log and not a thousand turns of everything on the way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from collections.abc import AsyncIterable, Iterable, Sequence
+from typing import Any
+
+from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.api._forward import timeout_s
+from tocsin_node.core import command as commands
+from tocsin_node.core import machine
+from tocsin_node.core.model import Run, idempotency_key
+from tocsin_node.core.result import Rejected, Result
+from tocsin_node.replica import Proposer, Replica
+from tocsin_node.service import _convert, status
+from tocsin_node.service.base import ServiceBase, all_answers
+
+TRIGGERS_MAX = 1_000  # of one call
+PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
+LOOK_EVERY = 50  # triggers read between two turns of the event loop
+UNANSWERED_MAX = 8  # messages of one stream; while there are so many, no further one is read
+STREAMS_MAX = 1_000
+
+log = logging.getLogger(__name__)
+
+Trigger = job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger
+
+
+class Triggers(ServiceBase):
+    """As much of JobService as makes runs now.
+
+    Args:
+        proposer: puts triggers into the log; the replica if it is left out.
+    """
+
+    def __init__(self, replica: Replica, proposer: Proposer | None = None) -> None:
+        super().__init__(replica)
+        self._proposer = proposer or replica
+        self._streams: set[asyncio.Task[Any]] = set()  # who serves them
+        self._closed = False
+
+    def close(self) -> None:
+        """Ends the streams, so that the server can stop; what they have taken in is answered."""
+        self._closed = True
+        for stream in self._streams:
+            stream.cancel()
+
+    async def TriggerJob(  # noqa: N802
+        self, request: job_pb2.TriggerJobRequest, context: Any
+    ) -> job_pb2.TriggerJobResponse:
+        (made,) = await self._trigger([request], [request.request_id], [""], context)
+        if isinstance(made, RequestError):
+            raise made
+        return job_pb2.TriggerJobResponse(run=_convert.run(self._replica.state, made))
+
+    async def TriggerJobs(  # noqa: N802
+        self, request: job_pb2.TriggerJobsRequest, context: Any
+    ) -> job_pb2.TriggerJobsResponse:
+        faults = Violations()
+        admission.request_id(request.request_id, faults)
+        triggers = request.triggers
+        if not 1 <= len(triggers) <= TRIGGERS_MAX:
+            faults.expected("triggers", f"{len(triggers)} of them", f"1 to {TRIGGERS_MAX}")
+        faults.refuse_if_any()
+        ids = [each.request_id or f"{request.request_id}-{at}" for at, each in enumerate(triggers)]
+        parts = await asyncio.gather(
+            *(
+                self._part(
+                    triggers[start : start + PART_TRIGGERS],
+                    ids[start : start + PART_TRIGGERS],
+                    _fields(start, len(triggers)),
+                    context,
+                )
+                for start in range(0, len(triggers), PART_TRIGGERS)
+            ),
+            return_exceptions=True,
+        )
+        response = job_pb2.TriggerJobsResponse()
+        for part in all_answers(parts):
+            response.MergeFrom(part)
+        return response
+
+    async def _part(
+        self,
+        triggers: Sequence[Trigger],
+        request_ids: Sequence[str],
+        fields: Sequence[str],
+        context: Any,
+    ) -> job_pb2.TriggerJobsResponse:
+        """As `_trigger`, told at once: a moment later a run may be gone."""
+        response = job_pb2.TriggerJobsResponse()
+        self._tell(response.results, await self._trigger(triggers, request_ids, fields, context))
+        return response
+
+    async def StreamTriggers(  # noqa: N802
+        self, request_iterator: AsyncIterable[job_pb2.StreamTriggersRequest], context: Any
+    ) -> None:
+        self._check_room()
+        stream = asyncio.current_task()
+        assert stream is not None, "calls are served by tasks"
+        self._streams.add(stream)
+        answers: set[asyncio.Task[None]] = set()
+        try:
+            await self._take(request_iterator, context, answers)
+        except asyncio.CancelledError:
+            if not self._closed:
+                raise  # the caller went
+            stream.uncancel()
+            while answers:
+                await asyncio.wait(answers)
+            raise _stopping() from None
+        finally:
+            self._streams.discard(stream)
+            for answer in answers:
+                answer.cancel()
+            await asyncio.gather(*answers, return_exceptions=True)
+
+    def _check_room(self) -> None:
+        """Raises RequestError if no further stream can be served."""
+        if self._closed:
+            raise _stopping()
+        if len(self._streams) >= STREAMS_MAX:
+            raise RequestError("OVERLOADED", f"this node has {STREAMS_MAX} streams of triggers")
+
+    async def _take(
+        self,
+        requests: AsyncIterable[job_pb2.StreamTriggersRequest],
+        context: Any,
+        answers: set[asyncio.Task[None]],
+    ) -> None:
+        """Has each message of a stream answered, a few at a time, until there are no more."""
+        turn = asyncio.Lock()  # to write
+        await self._fresh(False, context)  # only a leader goes on
+        async for request in requests:
+            if not 1 <= len(request.triggers) <= PART_TRIGGERS:
+                count = f"{len(request.triggers)} of them"
+                raise refuse_field("triggers", count, f"1 to {PART_TRIGGERS}")
+            if len(answers) >= UNANSWERED_MAX:
+                await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
+            answer = asyncio.create_task(self._answer(request, context, turn))
+            answers.add(answer)
+            answer.add_done_callback(functools.partial(_over, answers))
+        while answers:
+            await asyncio.wait(answers)
+
+    async def _answer(
+        self, request: job_pb2.StreamTriggersRequest, context: Any, turn: asyncio.Lock
+    ) -> None:
+        """Makes the runs of one message of a stream, and says what became of each."""
+        triggers = request.triggers
+        ids = [each.request_id for each in triggers]
+        response = job_pb2.StreamTriggersResponse(seq=request.seq)
+        try:
+            made = await self._trigger(triggers, ids, _fields(0, len(triggers)), context)
+        except Exception as error:
+            refusal = status.refusal_of(error) or status.internal(error, method="StreamTriggers")
+            self._tell(response.results, [refusal] * len(triggers))
+        else:
+            self._tell(response.results, made)
+        async with turn:
+            await context.write(response)
+
+    async def _trigger(
+        self,
+        triggers: Sequence[Trigger],
+        request_ids: Sequence[str],
+        fields: Sequence[str],
+        context: Any,
+    ) -> list[Run | RequestError]:
+        """Makes a run for each trigger, or says why there is none.
+
+        Args:
+            fields: what stands before the names of each one's fields.
+
+        Raises:
+            RaftError: of none of them it is known what became, unless it says that nothing did.
+        """
+        made: list[Run | RequestError | None] = [None] * len(triggers)
+        open_: dict[int, commands.TriggerJob] = {}
+        for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
+            try:
+                open_[at] = self._command_of(trigger, request_id, fields[at])
+            except RequestError as refusal:
+                made[at] = refusal
+            if at % LOOK_EVERY == LOOK_EVERY - 1:
+                await asyncio.sleep(0)
+        doubtful = [at for at, each in open_.items() if machine.refusal(self._replica.state, each)]
+        if doubtful:
+            # What is refused need not enter the log, if this state is known to be the current one.
+            await self._fresh(False, context)
+            for at in doubtful:
+                rejected = machine.refusal(self._replica.state, open_[at])
+                if rejected is not None:
+                    made[at] = status.of_rejected(rejected)
+                    del open_[at]
+        results = await self._proposer.execute_many(
+            list(open_.values()), timeout=timeout_s(context)
+        )
+        for (at, command), result in zip(open_.items(), results, strict=True):
+            made[at] = self._made(command, result)
+        return [each for each in made if each is not None]
+
+    def _command_of(self, trigger: Trigger, request_id: str, field: str) -> commands.TriggerJob:
+        faults = Violations()
+        name = admission.job_name(trigger.name, f"{field}name", faults)
+        payload = None
+        if trigger.HasField("payload_override"):
+            payload = admission.payload(
+                trigger.payload_override,
+                f"{field}payload_override",
+                faults,
+                bytes_max=self._replica.config.limits.payload_bytes,
+            )
+        key = self._key("TriggerJob", request_id, faults, name, payload)
+        faults.refuse_if_any()
+        return commands.TriggerJob(key, name, payload)
+
+    def _made(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
+        if isinstance(result, Rejected):
+            return status.of_rejected(result)
+        if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
+            # It was made by this very request, and has gone since: by retention, or with its job.
+            gone = f"{command.name}/manual-{command.request.id}"
+            return RequestError(
+                "RUN_NOT_FOUND", f"run {gone} is no longer kept", detail={"run": gone}
+            )
+        return result.value
+
+    def _tell(self, results: Any, made: Iterable[Run | RequestError]) -> None:
+        """Adds what became of each trigger to the results of a response.
+
+        Runs of one job that were made together differ in their names alone, and to copy what was
+        said of one costs a tenth of saying it anew.
+        """
+        first: Run | None = None
+        said: run_pb2.Run | None = None
+        for one in made:
+            result = results.add()
+            if isinstance(one, RequestError):
+                result.status.MergeFrom(status.to_status(one))
+            elif first is not None and said is not None and _is_like(one, first):
+                run = result.run
+                run.MergeFrom(said)
+                run.name, run.idempotency_key = one.name, idempotency_key(one)
+            else:
+                first, said = one, result.run
+                said.MergeFrom(_convert.run(self._replica.state, one))
+
+
+def _stopping() -> RequestError:
+    return RequestError("SHUTTING_DOWN", "this node is stopping; go on at another one")
+
+
+def _over(answers: set[asyncio.Task[None]], answer: asyncio.Task[None]) -> None:
+    answers.discard(answer)
+    if not answer.cancelled() and (error := answer.exception()) is not None:
+        # The stream ends, and its caller repeats.
+        log.info("an answer could not be sent: %s", error)
+
+
+def _fields(start: int, end: int) -> list[str]:
+    return [f"triggers[{at}]." for at in range(start, min(start + PART_TRIGGERS, end))]
+
+
+def _is_like(run: Run, other: Run) -> bool:
+    """Whether two runs differ in their names alone."""
+    return (
+        run.uid == other.uid
+        and run.version == other.version
+        and run.stage == other.stage
+        and run.origin == other.origin
+        and run.result == other.result
+    )

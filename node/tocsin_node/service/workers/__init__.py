@@ -1,0 +1,1 @@
+"""WorkerService: worker sessions, assignments and reports."""

@@ -1,0 +1,103 @@
+"""DrainWorker: a worker process is asked to leave, and says that it will.
+
+That a worker drains is known by the worker itself, which tells each leader that it finds, and by
+nobody else: so it outlives leaders without an entry of the log. The call is answered only when the
+worker has said it; whoever repeats a call that was not answered asks the next leader for the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from tocsin.v1 import worker_pb2
+from tocsin_node.admission import RequestError, Violations, duration_ms
+from tocsin_node.clock import Clock
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher, Session, WorkerInfo
+
+ANSWER_WITHIN_S = 2.0  # below the time that clients give one try
+RETURN_WITHIN_MS = 5_000  # in which workers find a new leader; until then none is called unknown
+DEADLINE_MS_MAX = 365 * 86_400_000
+
+
+def drain_deadline_ms(request: worker_pb2.DrainWorkerRequest, faults: Violations) -> int | None:
+    """After how long handlers are to be stopped; None: never."""
+    if not request.HasField("deadline"):
+        return None
+    return duration_ms(request.deadline, "deadline", faults, least=0, most=DEADLINE_MS_MAX)
+
+
+def said_deadline_ms(frame: worker_pb2.Drain) -> int | None:
+    """What a worker says of it; whatever number that is, it is compared and nothing else."""
+    if not frame.HasField("deadline"):
+        return None
+    return frame.deadline.seconds * 1_000 + frame.deadline.nanos // 1_000_000
+
+
+def drain_frame(reason: str, deadline_ms: int | None) -> worker_pb2.Drain:
+    frame = worker_pb2.Drain(reason=reason)
+    if deadline_ms is not None:
+        frame.deadline.FromMilliseconds(deadline_ms)
+    return frame
+
+
+async def drained(
+    dispatcher: Dispatcher,
+    clock: Clock,
+    worker_id: str,
+    instance_id: str,
+    *,
+    reason: str,
+    deadline_ms: int | None,
+) -> list[WorkerInfo]:
+    """The processes that go by an id, once each has said that it drains, and in time.
+
+    Raises:
+        RequestError: LEADER_NOT_READY, WORKER_NOT_FOUND or WORKER_SILENT.
+    """
+    answered: dict[str, WorkerInfo | None] = {}  # by instance id
+    told: set[Session] = set()
+    changed = asyncio.Event()
+    dispatcher.session_watchers.add(changed)
+    try:
+        async with asyncio.timeout(ANSWER_WITHIN_S):
+            while True:
+                changed.clear()
+                for session in dispatcher.sessions_of(worker_id):
+                    if instance_id not in ("", session.instance_id):
+                        continue
+                    if _drains_by(session, deadline_ms):
+                        answered[session.instance_id] = dispatcher.info(session)
+                        continue
+                    answered.setdefault(session.instance_id, None)
+                    if session not in told:
+                        told.add(session)
+                        dispatcher.ask_to_drain(session, reason, deadline_ms)
+                if all(answered.values()):
+                    break
+                await changed.wait()
+    except TimeoutError:
+        raise RequestError(
+            "WORKER_SILENT",
+            f"worker {worker_id} was asked to drain and has not said that it does: it is frozen or "
+            "cut off; asking again does no harm",
+        ) from None
+    finally:
+        dispatcher.session_watchers.discard(changed)
+    if not answered:
+        if clock.elapsed_ms() - dispatcher.begun_ms < RETURN_WITHIN_MS:
+            raise RequestError(
+                "LEADER_NOT_READY", "this node leads anew: its workers are returning"
+            )
+        detail = {"worker": worker_id}
+        raise RequestError(
+            "WORKER_NOT_FOUND", f"no worker {worker_id} has a session", detail=detail
+        )
+    return [info for info in answered.values() if info is not None]
+
+
+def _drains_by(session: Session, deadline_ms: int | None) -> bool:
+    """Whether its worker has said that it drains, and no later than this."""
+    if not session.draining or deadline_ms is None:
+        return session.draining
+    said_ms = session.drain_deadline_ms
+    return said_ms is not None and said_ms <= deadline_ms

@@ -1,0 +1,298 @@
+"""The code of the pages runs as it stands there, on what the pages take for granted.
+
+Commands, and the files that they read, are in `test_commands.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sqlite3
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from click.testing import CliRunner
+
+import tocsin
+from tests.docs.pages import PAGES, ROOT, Piece, pieces
+from tests.support.cli import FakeClient, progress
+from tocsin import Client, Context, Job, Trigger, Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.fencing import fenced, require_row
+from tocsin.types import TzdataMember, TzdataMove, TzdataPlan, TzdataStatus
+from tocsin_node.verify.scratch import Scratch
+
+PATIENCE_S = 60.0
+
+
+# Whole programs that other tests run.
+ELSEWHERE = {
+    "README.md": "tests/docs/test_first_screen.py",
+    "docs/api.md": "tests/cluster/test_plain_client.py",
+}
+
+
+def block(page: str, part: str) -> str:
+    """The one block of a page that has this in it."""
+    (found,) = [each.text for each in pieces(f"docs/{page}") if each.language and part in each.text]
+    return found
+
+
+def run(page: str, part: str, names: dict[str, Any]) -> dict[str, Any]:
+    exec(compile(block(page, part), f"{page}: {part}", "exec"), names)  # noqa: S102 - our own page
+    return names
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """One node, and its cluster.yaml in the working directory."""
+    scratch = Scratch(tmp_path, ["n1"], "")
+    try:
+        scratch.start_node("n1")
+        with Client(scratch.config, timeout=PATIENCE_S) as client:
+            list(client.list_jobs())  # there is a leader
+        monkeypatch.chdir(scratch.config.parent)
+        assert Path("cluster.yaml").exists()
+        yield
+    finally:
+        scratch.stop()
+
+
+class Serving:
+    """A worker that serves on a thread until the test ends."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._thread = threading.Thread(target=lambda: asyncio.run(worker.serve()))
+
+    def __enter__(self) -> None:
+        self._thread.start()
+
+    def __exit__(self, *_: object) -> None:
+        self._worker.drain()
+        self._thread.join(PATIENCE_S)
+        assert not self._thread.is_alive()
+
+
+@pytest.mark.usefixtures("cluster")
+def test_workers(capsys: pytest.CaptureFixture[str]) -> None:
+    names = {"__name__": "page", "bank": SimpleNamespace(Declined=ValueError)}
+    run("workers.md", "async def settle", names)
+    with Serving(names["worker"]), Client() as client:
+        run("workers.md", 'schedule=Cron("0 2 * * *")', names)
+        assert {job.name for job in client.list_jobs()} == {"default/settle", "prod/settle-eu"}
+        names |= {"client": client, "Job": Job, "Trigger": Trigger, "regions": ["us", "eu"]}
+        run("workers.md", "client.trigger_many", names)
+    assert "SUCCEEDED" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_fence_of_the_cluster() -> None:
+    written: list[tuple[str, bytes]] = []
+    worker = Worker()
+    with Client() as client:
+
+        @worker.handler
+        def write(context: Context) -> None:
+            bucket = SimpleNamespace(put=lambda name, body: written.append((name, body)))
+            names = {"client": client, "context": context, "bucket": bucket, "body": b"%PDF"}
+            run("fencing.md", "client.advance_fence", names)
+
+        with Serving(worker):
+            client.apply_job(handler=write)
+            client.trigger("write").wait(PATIENCE_S, check=True)
+    assert written == [("reports/today.pdf", b"%PDF")]
+
+
+def test_guards_in_sql() -> None:
+    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    table = sa.Table(
+        "report",
+        sa.MetaData(),
+        sa.Column("id", sa.Integer, primary_key=True),
+        sa.Column("body", sa.Text),
+        sa.Column("fence", sa.BigInteger, server_default="0", nullable=False),
+    )
+    table.metadata.create_all(engine)
+    raw: Any = engine.raw_connection()
+    connection: sqlite3.Connection = raw.driver_connection
+    written = {"body": "first", "id": 7}
+    connection.execute("INSERT INTO report (id, body) VALUES (7, '')")
+    connection.execute("CREATE TABLE account (id INTEGER, balance INTEGER)")
+    connection.execute("INSERT INTO account VALUES (7, 100)")
+    ctx = SimpleNamespace(fencing_token=9, idempotency_key="a/b/c#1")
+    names = {"connection": connection, "ctx": ctx, "body": "first"}
+    run("fencing.md", 'SqlFence("report")', names)
+    for token, changed in ((8, 0), (9, 1)):
+        by_hand = connection.execute(
+            block("fencing.md", "UPDATE report"), written | {"token": token}
+        )
+        assert by_hand.rowcount == changed
+    ctx.fencing_token = 8
+    with pytest.raises(tocsin.LeaseLost):
+        run("fencing.md", 'SqlFence("report")', names)
+    run("fencing.md", "import create_table, once", names)
+    run("fencing.md", "import create_table, once", names)
+    assert connection.execute("SELECT balance FROM account").fetchall() == [(90,)]
+    connection.commit()
+
+    ctx.fencing_token = 10
+    with engine.begin() as opened:
+        names = {"connection": opened, "ctx": ctx, "body": "second", "report": table}
+        names |= {"fenced": fenced, "require_row": require_row, "update": sa.update}
+        run("fencing.md", "require_row(", names)
+    assert connection.execute("SELECT body, fence FROM report").fetchall() == [("second", 10)]
+
+
+async def test_tests() -> None:
+    worker = Worker()
+
+    @worker.handler
+    def settle(ctx: Context, region: str) -> None: ...
+
+    def report(ctx: Context, day: str) -> dict[str, int]:
+        first = int((ctx.checkpoint or b"page 0").split()[1]) + 1
+        for page in range(first, 13):
+            ctx.save_checkpoint(f"page {page}".encode())
+        return {"pages": 12}
+
+    names = run("testing.md", "import run_handler", {"report": report})
+    await asyncio.to_thread(names["test_the_report_goes_on_where_it_stopped"])
+    names = run("testing.md", "Cluster.embedded(", {"worker": worker})
+    await names["test_fires_once_across_failover"]()
+
+
+def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text(block("testing.md", "[tool.pytest"))
+    test = "import pytest\n\n" + block("testing.md", "async def test_fires(tocsin_cluster)")
+    (tmp_path / "test_page.py").write_text(test)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=PATIENCE_S,
+    )
+    assert "1 passed" in done.stdout, done.stdout
+
+
+def test_logs_say_which_attempt_they_are_from() -> None:
+    program = block("workers.md", "AttemptFilter")
+    program += """
+from tocsin.testing import run_handler
+
+def work(ctx):
+    logging.info("at it")
+
+run_handler(work, run="default/page/manual-1", attempt=2)
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=PATIENCE_S,
+    )
+    assert "INFO [default/page/manual-1 #2] at it" in done.stderr
+
+
+def test_what_an_update_of_tzdata_prints(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No cluster of a test has an update at hand: here the answers are those of the page."""
+    monkeypatch.setattr("tocsin.cli.tzdata.POLL_S", 0.0)
+    client = FakeClient()
+    over = replace(
+        progress(done=2, total=2), end_time=datetime(2026, 11, 30, 16, 40, 12, tzinfo=UTC)
+    )
+    client.tzdata = TzdataStatus(
+        release="2025b",
+        leader_release="2026f",
+        members=tuple(TzdataMember(id=f"n{n}", release="2026f", reachable=True) for n in (1, 2, 3)),
+        zoned_job_count=812,
+        zone_count=9,
+        change=None,
+    )
+    client.tzdata_after = replace(client.tzdata, release="2026f", change=over)
+    five = datetime(2026, 11, 30, 17, tzinfo=UTC)
+    report = TzdataMove(
+        job="billing/report",
+        time_zone="America/Vancouver",
+        local_time="2026-11-30 09:00 PST",
+        old_time=five,
+        new_time=five - timedelta(hours=1),
+        local_new_time="2026-11-30 09:00 PDT",
+        late=True,
+        decided_time=(),
+    )
+    check = replace(
+        report,
+        job="billing/check",
+        time_zone="Africa/Casablanca",
+        local_time="2026-12-01 07:30 +01",
+        old_time=five + timedelta(hours=13.5),
+        new_time=five + timedelta(hours=14.5),
+        late=False,
+    )
+    zones = ("Africa/Casablanca", "America/Vancouver")
+    client.tzdata_pages = [
+        TzdataPlan(release="2025b", new_release="2026f", changed_zones=zones, moves=(report, check))
+    ]
+    shown = block("operating.md", "$ tocsin cluster tzdata status")
+    shown += block("operating.md", "$ tocsin cluster tzdata apply")
+    for command, printed in re.findall(r"\$ tocsin (.*)\n((?:[^$\n].*\n)+)", shown):
+        settings = Settings(open_client=lambda _: client)  # type: ignore[arg-type,return-value]
+        assert CliRunner().invoke(cli, command.split(), obj=settings).output == printed
+
+
+def test_a_service_keeps_a_node_running_and_starts_none_in_vain(tmp_path: Path) -> None:
+    unit = dict(re.findall(r"(\w+)=(.*)", block("operating.md", "ExecStart=")))
+    scratch = Scratch(tmp_path, ["n1"], "")
+    command = unit["ExecStart"].replace("%i", "n1").replace("/srv/tocsin", str(tmp_path))
+    words = [
+        word.replace(f"{tmp_path}/.venv/bin", str(Path(sys.executable).parent))
+        for word in command.split()
+    ]
+    node = subprocess.Popen(words)
+    try:
+        with Client(scratch.config, timeout=PATIENCE_S) as client:
+            list(client.list_jobs())  # it serves
+        node.terminate()
+        assert node.wait(PATIENCE_S) == 0, "which is no failure"
+    finally:
+        node.kill()
+    scratch.config.write_text("nodes: 3")
+    wrong = subprocess.run(words, capture_output=True, check=False).returncode
+    assert str(wrong) in unit["RestartPreventExitStatus"].split()
+
+
+def test_no_block_of_a_page_is_passed_over() -> None:
+    """Each is run here or elsewhere, or is a file that a command of its page reads."""
+    files = [ROOT / "tests" / "readme" / f"test_{name}.py" for name in ("blocks", "commands")]
+    tests = "".join(file.read_text() for file in files)
+    taken = re.findall(r"""\b(?:run|block)\(\s*"([\w.]+)", (["'])(.+?)\2""", tests)
+
+    def is_passed_over(page: str, piece: Piece) -> bool:
+        if piece.language == "drawing":
+            return "─" not in piece.text
+        if piece.language in ("", "sh") or (piece.language == "python" and page in ELSEWHERE):
+            return False
+        if piece.file:
+            read = (piece.file, f"{Path(piece.file).parent}/")
+            text = (ROOT / page).read_text()
+            return not any(re.search(rf"(-f|python3) {name}[\s`]", text) for name in read)
+        return not any(page == f"docs/{of}" and part in piece.text for of, _, part in taken)
+
+    left = [
+        (page, piece) for page in PAGES for piece in pieces(page) if is_passed_over(page, piece)
+    ]
+    assert left == []

@@ -1,0 +1,3 @@
+from tests.support.api import one, three
+
+__all__ = ["one", "three"]
