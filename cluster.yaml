@@ -11,7 +11,7 @@ version: 1                  # of this format
 cluster_id: local           # nodes refuse data folders and peers of a cluster of another name
 
 # 1, 3, 5 or 7 nodes. Three go on when one is lost, five when two are; an even number gains nothing.
-# Do not add or remove nodes once there is data: docs/operating.md, "Upgrades and other restarts", says how.
+# Do not add or remove nodes once there is data: see docs/operations/upgrade.md.
 #   raft: where the nodes talk to each other
 #   api:  where clients and workers talk to them; any node will do, it finds the leader
 #   http: where Prometheus finds metrics, under /metrics; may be left out

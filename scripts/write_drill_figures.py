@@ -1,4 +1,4 @@
-"""Puts what `make chaos` has measured into docs/guarantees.md, between two marks.
+"""Puts what `make chaos` has measured into docs/reference/performance.md, between two marks.
 
 .venv/bin/python scripts/write_drill_figures.py build/chaos.json
 """
@@ -11,7 +11,7 @@ from typing import Any
 
 from tocsin_node.verify.figures import percentile
 
-PAGE = Path("docs/guarantees.md")
+PAGE = Path("docs/reference/performance.md")
 BEGIN, END = "<!-- figures: scripts/write_drill_figures.py -->\n", "<!-- end of figures -->\n"
 
 Drills = Sequence[dict[str, Any]]
@@ -25,13 +25,13 @@ def tell(found: dict[str, Any]) -> Iterator[str]:
     wrong = rules["one_outcome"] + rules["each_request_once"] + rules["never_early"]
     left_out = len(found["skipped"]) + len(found["not_held"])
     took = f"{found['duration_s'] / 60:.0f} minutes"
-    yield f"{len(drills)} drills in {took}; skipped or not held: {left_out}."
+    yield f"{len(drills)} drills in {took}; skipped or not run: {left_out}."
     yield (
         f"Occurrences lost, doubled or early: {wrong} of {found['occurrences']:,}. Stale reports"
         f" accepted: {rules['stale_is_refused']}, refused: {refused}."
     )
     yield ""
-    yield "| scenario | seeds | occurrences | runs | write gap | start gap | late p99 | broken |"
+    yield "| scenario | seeds | occurrences | runs | write gap | start gap | late p99 | violations |"
     yield "| --- | --- | --- | --- | --- | --- | --- | --- |"
     for name in dict.fromkeys(drill["scenario"] for drill in drills):
         held = [drill for drill in drills if drill["scenario"] == name]
@@ -43,7 +43,7 @@ def tell(found: dict[str, Any]) -> Iterator[str]:
             f" | {sum(len(drill['broken']) for drill in held)} |"
         )
     yield ""
-    yield "| fault | count | write gap p50 / p99 / max | start gap p50 / p99 / max | asked |"
+    yield "| fault | count | write gap p50 / p99 / max | start gap p50 / p99 / max | target |"
     yield "| --- | --- | --- | --- | --- |"
     for kind, each in found["faults"].items():
         write, start = (seconds(*each[gap].values()) for gap in ("write_gap_ms", "start_gap_ms"))

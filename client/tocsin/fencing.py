@@ -9,7 +9,7 @@ The comparison is part of the write, so nothing can come between them. All of th
 when a newer attempt, or a later run, has been there before: not an Exception, so it ends the
 handler quietly. Equal tokens pass, since one attempt may write many times; runs that may overlap
 can share a token, so what excludes them from each other must be the job or a limit. See
-docs/fencing.md.
+docs/guide/fencing.md.
 """
 
 from __future__ import annotations

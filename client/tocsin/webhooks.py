@@ -2,7 +2,7 @@
 
 The scheme is that of Standard Webhooks: HMAC-SHA256 over `{id}.{timestamp}.{body}`, so libraries of
 other languages for that scheme can check it too. The id is the notification's idempotency key, the
-same for all attempts; the timestamp is that of the attempt. See docs/notifications.md.
+same for all attempts; the timestamp is that of the attempt. See docs/guide/notifications.md.
 """
 
 from __future__ import annotations

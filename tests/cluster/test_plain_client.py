@@ -1,4 +1,4 @@
-"""The client of docs/api.md, without our library: gRPC itself follows the leader through a kill."""
+"""The plain gRPC client of docs/reference/api.md follows the leader through a kill."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin._transport.cluster_file import endpoints
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "api.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "api.md"
 
 
 async def test_the_client_of_the_page_is_at_the_leader_before_and_after_a_kill(

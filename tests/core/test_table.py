@@ -1,8 +1,8 @@
 """Every command in every state of a run, written down by hand, and held against the machine.
 
 A cell says what the command answers and leaves behind; the words are explained in `LEGEND`. A
-command or a state without its row or column fails the test. docs/transitions.md is printed from
-here: `python -m tests.core.test_table` writes it.
+command or a state without its row or column fails the test. docs/reference/transitions.md is
+printed from here: `python -m tests.core.test_table` writes it.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.planning import planner
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "transitions.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "transitions.md"
 DEADLINE_MS = 3_600_000
 
-TITLE = "# What each command does to a run"
+TITLE = "# Run transitions"
 LEGEND = """\
-Printed from the table in `tests/core/test_table.py`, which is held against the state machine. Each
-row is a command, each column the state in which it finds the run; *no run* is a name that there is
-no run of, and *cancelling* a run that is LEASED and was asked to end.
+Generated from `tests/core/test_table.py`, which checks every cell against the state machine. Rows
+are log commands. Columns are the run's state before the command: *no run* means that the run does
+not exist, and *cancelling* is a LEASED run with a pending cancellation.
 
-- `=`: accepted, and the run is as it was. `again`: it had counted before, and is acknowledged once more.
-- A state: accepted, and the run is in that state now. `gone`: the run was removed with its job.
-- `covered`, `new run`, `skipped`: what became of a further occurrence of the job, and the run's new
-  state, if it has one.
-- A reason in `code`: refused, and nothing was changed (a refused report is counted with the run)."""
+- `=`: accepted, run unchanged. `again`: a duplicate report, acknowledged again.
+- A state: accepted, and the run moves to that state. `gone`: the run is removed with its job.
+- `covered`, `new run`, `skipped`: the outcome of the job's next occurrence, followed by the run's
+  new state if it changes.
+- A reason in `code`: rejected with no change, except that a rejected report is counted."""
 
 # ruff: noqa: E501 -- a table is read by its columns
 TABLE = """

@@ -157,7 +157,7 @@ async def test_what_the_pages_name_is_measured() -> None:
     async with Node() as node:
         families = metrics(node).registry.collect()
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
-    for page in ("operating", "notifications"):
+    for page in ("operations/monitoring", "guide/notifications"):
         text = (ROOT / "docs" / f"{page}.md").read_text()
         named = set(re.findall(r"`(tocsin_[a-z_]+)", text))
         assert named

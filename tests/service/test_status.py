@@ -24,7 +24,7 @@ from tocsin_node.replica import Refused
 from tocsin_node.schedule import errors
 from tocsin_node.service import status
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "api.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "api.md"
 
 
 def test_every_reason_of_the_core_has_a_row() -> None:

@@ -2,7 +2,7 @@
 
 For targets that cannot compare tokens themselves. Only the live lease of a run moves a fence, and
 only up, so an attempt whose lease is over learns it here. What a fence cannot do is close the gap
-between this check and the write that follows: docs/fencing.md.
+between this check and the write that follows: docs/guide/fencing.md.
 """
 
 from __future__ import annotations
