@@ -31,7 +31,7 @@ def tell(found: dict[str, Any]) -> Iterator[str]:
         f" accepted: {rules['stale_is_refused']}, refused: {refused}."
     )
     yield ""
-    yield "| scenario | seeds | occurrences | runs | write gap | start gap | late p99 | violations |"
+    yield "| scenario | seeds | occurrences | runs | write gap | start gap | late p99 | failed |"
     yield "| --- | --- | --- | --- | --- | --- | --- | --- |"
     for name in dict.fromkeys(drill["scenario"] for drill in drills):
         held = [drill for drill in drills if drill["scenario"] == name]
