@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.leader import JOB, Node, together, until, virtual
+from tests.support.leader import JOB, Node, freeze, together, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack, single_commands
@@ -16,6 +16,7 @@ from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, Sc
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.leader.dispatch import dispatcher
 from tocsin_node.leader.dispatch.dispatcher import FRAME_BYTES_MAX
+from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.schedule import jitter_ms
 
 
@@ -692,3 +693,26 @@ async def test_namespaces_share_a_worker_while_very_many_runs_wait(
         of_a = sum(run.startswith("a/") for run in node.state.leases)
         assert 30 <= of_a <= 70
         await worker.close()
+
+
+@virtual
+async def test_slow_picks_yield_to_the_event_loop_within_a_slice(monkeypatch):
+    async with Node() as node:
+        for team in range(40):
+            await node.create(f"t{team}/job")
+            await node.trigger(f"t{team}/job")
+        loop = asyncio.get_running_loop()
+        next_line = ReadyOrder.next_line
+        waits_ms = []
+
+        def slow(*args):
+            began = loop.time()
+            loop.call_soon(lambda: waits_ms.append(round((loop.time() - began) * 1000)))
+            freeze(0.002)
+            return next_line(*args)
+
+        monkeypatch.setattr(ReadyOrder, "next_line", slow)
+        worker = node.worker(slots=5000)
+        await worker.greet()
+        assert len(set(await worker.take_runs(40))) == 40
+        assert max(waits_ms) == dispatcher.SLICE_MS

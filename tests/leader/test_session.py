@@ -290,7 +290,7 @@ async def test_a_worker_that_has_fallen_quiet_is_given_nothing_until_it_is_heard
         await asyncio.sleep(0.5)
         assert node.run(run).state is RunState.PENDING
         said = node.dispatcher.explain(node.run(run))
-        assert said == "no worker that offers handler 'h' has been heard of just now"
+        assert said == "no worker that offers handler 'h' has sent a recent heartbeat"
         worker.credit(10)
         (item,) = await worker.take()
         assert item.lease.run == run

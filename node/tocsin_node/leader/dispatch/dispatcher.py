@@ -428,13 +428,13 @@ class Dispatcher:
                 "are draining"
             )
         if all(session.quiet for session in taking):
-            return f"no worker that offers handler {spec.handler!r} has been heard of just now"
+            return f"no worker that offers handler {spec.handler!r} has sent a recent heartbeat"
         if not any(session.has_room() for session in taking):
             slots = sum(session.slots for session in taking)
             return f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"
         if self._places.get(run.name) is _BLOCKED:
-            return "waits for another run that is being given to a worker"
-        return "is being given to a worker"
+            return "waits for another run that is being assigned to a worker"
+        return "is being assigned to a worker"
 
     # -- the loop ----------------------------------------------------------------------------------
 
@@ -813,9 +813,10 @@ class Dispatcher:
                 count = count or self._take_from(line, batch, several, room_bytes)
             if count:
                 self._ready.gave(line, count, turn=line_turn)
-            elif clock.elapsed_ms() - began_ms >= SLICE_MS:
-                self._ready.looks_left = 0
             taken += count
+            if clock.elapsed_ms() - began_ms >= SLICE_MS:
+                self._ready.looks_left = 0  # more may be ready, so the next pass looks again
+                break
         return taken
 
     def _take_from(self, line: Line, batch: _Batch, most: int, room_bytes: int) -> int:
@@ -945,7 +946,11 @@ class Dispatcher:
             results = await self._replica.execute_many(_grants(batches))
         except RaftError as error:
             # If they are applied after all, their leases are never acknowledged and soon released.
-            log.info("%d grants are open: %s", sum(len(each.runs) for each in batches), error)
+            log.info(
+                "outcome of %d grants is unknown: %s",
+                sum(len(each.runs) for each in batches),
+                error,
+            )
             await asyncio.sleep(RETRY_MS / 1_000)
         finally:
             self._end_granting(batches)
