@@ -73,10 +73,10 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     node = server.node
     gc_tuning.set_thresholds()
     collecting = asyncio.create_task(
-        gc_tuning.collect_now_and_then(lambda: server.leadership.leads)
+        gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads)
     )
     addresses = f"api {node.api_address} raft {node.raft_address} pid {os.getpid()}"
-    fault = await _first_contact(server.engine)
+    fault = await _first_contact(server.group.engine)
     said = f"node {node.id} ready: {addresses}"
     if fault:
         said = f"error: node {node.id} is refused by its peers and does nothing: {fault}"

@@ -34,9 +34,9 @@ from tests.api import hostile
 from tests.api.hostile import Maker, Sent
 from tests.support.api import DEADLINE_S, Cluster, config, refusal, running, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, fence_pb2, job_pb2, queue_pb2, worker_pb2
-from tocsin_node.api._forward import MESSAGE_BYTES_MAX
 from tocsin_node.core import command as commands
 from tocsin_node.service import status
+from tocsin_node.service.context import MESSAGE_BYTES_MAX
 
 SIZE = float(os.environ.get("TOCSIN_FUZZ", "1"))
 SEED = int(os.environ.get("TOCSIN_FUZZ_SEED", "0")) or random.SystemRandom().randrange(1, 2**32)
@@ -83,7 +83,7 @@ class Watched(logging.Handler):
 @contextlib.contextmanager
 def watched(cluster: Cluster) -> Iterator[Watched]:
     found = Watched()
-    replica: Any = cluster.servers["n1"].replica
+    replica: Any = cluster.servers["n1"].group.replica
     execute_many = replica.execute_many
 
     async def noted(batch: Any, **options: Any) -> Any:
@@ -171,7 +171,7 @@ class Trial:
         finally:
             call.cancel()
         # What a session says as it ends is its own line, not one of the next call.
-        await until(lambda: not self.cluster.servers["n1"].dispatcher.workers())
+        await until(lambda: not self.cluster.servers["n1"].group.dispatcher.workers())
         self._judge_lines(method, sent)
         return True
 
@@ -190,7 +190,7 @@ class Trial:
                 self._blame(method, sent, f"too large, and refused with {error.code()}")
         elif reason not in status.ANSWERS or reason == "INTERNAL":
             self._blame(method, sent, f"refused with {error.code()} {reason}: {error.details()}")
-        elif status.ANSWERS[reason].code is not error.code():
+        elif status.ANSWERS[reason].code != error.code().value[0]:
             self._blame(method, sent, f"{reason} came with {error.code()}")
         if any(map(is_control, error.details() or "")):
             self._blame(method, sent, f"control characters in {error.details()!r}")
@@ -203,7 +203,7 @@ class Trial:
             info = error_details_pb2.ErrorInfo()
             reason = info.reason if any(each.Unpack(info) for each in refused.details) else None
             known = status.ANSWERS.get(reason or "")
-            if known is None or reason == "INTERNAL" or known.code.value[0] != refused.code:
+            if known is None or reason == "INTERNAL" or known.code != refused.code:
                 self._blame(method, sent, f"an item was refused with {refused}")
             if any(map(is_control, refused.message)):
                 self._blame(method, sent, f"control characters in {refused.message!r}")

@@ -23,13 +23,15 @@ from tests.support.api import (
     until,
 )
 from tocsin.v1 import cluster_pb2, job_pb2, job_pb2_grpc, run_pb2, worker_pb2
-from tocsin_node.api._forward import (
+from tocsin_node.api.forwarder import Forwarder
+from tocsin_node.api.interceptor import RoutingInterceptor
+from tocsin_node.api.metadata import (
     FORWARDED_KEY,
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
-    RoutingInterceptor,
 )
 from tocsin_node.raft.engine import NotLeader
+from tocsin_node.service.routing import Router
 
 # -- three nodes -----------------------------------------------------------------------------------
 
@@ -114,11 +116,11 @@ async def test_without_a_majority_only_stale_reads_are_answered(three: Cluster) 
     leader = await three.leader()
     await create(three.stubs[leader])
     (first, last) = await three.followers()
-    await until(lambda: three.servers[last].replica.state.jobs)
+    await until(lambda: three.servers[last].group.replica.state.jobs)
     await three.stop_node(leader)
     await three.stop_node(first)
     stubs = three.stubs[last]
-    await until(lambda: three.servers[last].leadership.leader_id is None)
+    await until(lambda: three.servers[last].group.leadership.leader_id is None)
     refused = await refusal(stubs.jobs.GetJob(job_pb2.GetJobRequest(name="report")))
     assert (refused.code, refused.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
     assert refused.retry_ms
@@ -182,14 +184,16 @@ async def edge(
     async def unexpected(request: Any, context: Any) -> Any:
         raise AssertionError("this node must not answer by itself")
 
-    own = RoutingInterceptor(standing, {"n1": "127.0.0.1:1", "n2": leader_address})
+    forwarder = Forwarder("n1")
+    addresses = {"n1": "127.0.0.1:1", "n2": leader_address}
+    own = RoutingInterceptor(Router(standing, addresses, forwarder.forward))
     async with serving(answer or unexpected, own) as address:
         stubs = Stubs(address)
         try:
             yield stubs
         finally:
             await stubs.channel.close()
-            await own.close()
+            await forwarder.close()
 
 
 async def test_the_remaining_time_travels_with_a_forwarded_call() -> None:
@@ -357,7 +361,7 @@ async def test_when_a_request_was_first_sent_reaches_the_leader(three: Cluster) 
     """Through a follower too: what may have been forgotten is refused instead of done again."""
     leader, (follower, _) = await three.leader(), await three.followers()
     await create(three.stubs[leader], "old")
-    three.servers[leader].replica.state.request_floor_ms = 2_000
+    three.servers[leader].group.replica.state.request_floor_ms = 2_000
     for node_id in (leader, follower):
         for sent_ms, reason in (("2000", "REQUEST_EXPIRED"), ("2001", ""), ("yesterday", "")):
             request = job_pb2.TriggerJobRequest(name="old", request_id=rid())

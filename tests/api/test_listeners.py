@@ -38,7 +38,7 @@ async def test_one_that_raises_once_is_told_all_anew(
 ) -> None:
     """It stopped the node, and named an entry that had no part in it."""
     async with running(config(tmp_path)) as cluster:
-        replica = cluster.servers["n1"].replica
+        replica = cluster.servers["n1"].group.replica
         await create(cluster.stubs["n1"], "before")
         part, other = Part(raises=1), Part(raises=0)
         replica.subscribe(part.listen)
@@ -58,13 +58,13 @@ async def test_one_that_goes_on_raising_makes_the_node_unfit(
 ) -> None:
     async with running(config(tmp_path)) as cluster:
         server = cluster.servers["n1"]
-        assert not server.standing.unfit()
-        server.replica.subscribe(Part(raises=1_000).listen)
+        assert not server.group.fitness.unfit()
+        server.group.replica.subscribe(Part(raises=1_000).listen)
         await create(cluster.stubs["n1"], "one")
-        await until(lambda: server.replica.failing)
+        await until(lambda: server.group.replica.failing)
         await create(cluster.stubs["n1"], "two")
         assert await create(cluster.stubs["n1"], "three")
-        (reason,) = server.standing.unfit()
+        (reason,) = server.group.fitness.unfit()
         assert reason.startswith("its Part failed at entry")
 
 
@@ -73,10 +73,10 @@ async def test_after_a_snapshot_all_are_told_of_what_is_there_and_what_is_gone(
 ) -> None:
     async with running(config(tmp_path)) as cluster:
         await create(cluster.stubs["n1"], "kept")
-        chunks = list(capture(cluster.servers["n1"].replica.state).chunks())
+        chunks = list(capture(cluster.servers["n1"].group.replica.state).chunks())
         await create(cluster.stubs["n1"], "gone")
-        replica = Replica(cluster.servers["n1"].config, cluster.servers["n1"].replica.clock)
-        replica.state = cluster.servers["n1"].replica.state
+        replica = Replica(cluster.servers["n1"].config, cluster.servers["n1"].group.replica.clock)
+        replica.state = cluster.servers["n1"].group.replica.state
         part = Part(raises=0)
         replica.subscribe(part.listen)
         replica.restore(iter(chunks))()
@@ -103,7 +103,7 @@ async def test_jobs_that_a_snapshot_brings_are_listed_and_not_gone_through_on_th
     monkeypatch.setattr(api_jobs, "SortedNames", Noted)
     monkeypatch.setattr(_ThereOrGone, "__iter__", lambda self: noted(go_through(self)))
     async with running(config(tmp_path)) as cluster:
-        stubs, replica = cluster.stubs["n1"], cluster.servers["n1"].replica
+        stubs, replica = cluster.stubs["n1"], cluster.servers["n1"].group.replica
         names = [f"default/job-{number:04}" for number in range(1_000)]
         jobs = [job_pb2.Job(name=name, handler="noop") for name in names]
         await stubs.jobs.ApplyJobs(job_pb2.ApplyJobsRequest(request_id="all", jobs=jobs))

@@ -64,13 +64,13 @@ async def test_a_term_begins_with_its_number_and_limits(tmp_path: Path) -> None:
     made = config(tmp_path, more="limits: {jobs: 7, runs_per_job: 3}")
     async with running(made) as cluster:
         server = cluster.servers["n1"]
-        state = server.replica.state
-        assert state.term == server.engine.term
+        state = server.group.replica.state
+        assert state.term == server.group.engine.term
         assert (state.limits.jobs, state.limits.runs_per_job) == (7, 3)
-        assert server.dispatcher.started
-        await server.leadership.stop()
-        assert not server.leadership.serves
-        assert not server.dispatcher.started
+        assert server.group.dispatcher.started
+        await server.group.leadership.stop()
+        assert not server.group.leadership.serves
+        assert not server.group.dispatcher.started
 
 
 async def test_a_restarted_node_has_its_state_again(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ async def test_a_restarted_node_has_its_state_again(tmp_path: Path) -> None:
     async with running(made) as cluster:
         await create(cluster.stubs["n1"])
     async with running(made) as cluster:
-        await until(lambda: "default/report" in cluster.servers["n1"].replica.state.jobs)
+        await until(lambda: "default/report" in cluster.servers["n1"].group.replica.state.jobs)
 
 
 async def test_a_second_node_on_the_same_api_port_is_refused(tmp_path: Path) -> None:
@@ -116,9 +116,9 @@ async def test_a_state_machine_that_raises_ends_the_node(tmp_path: Path) -> None
     server = Server(config(tmp_path), "n1", on_fatal=fatal.append)
     await server.start()
     try:
-        await until(lambda: server.leadership.serves)
+        await until(lambda: server.group.leadership.serves)
         with pytest.raises(RaftError):
-            await server.engine.propose(b"no command at all")
+            await server.group.engine.propose(b"no command at all")
         await until(lambda: fatal)
         assert "cannot be applied" in str(fatal[0])
     finally:
@@ -192,7 +192,7 @@ async def test_logs_can_be_json(file: Path) -> None:
         while b"serves as leader" not in (line := await process.stderr.readline()):
             assert line
     said = json.loads(line)
-    assert (said["level"], said["logger"]) == ("info", "tocsin_node.server")
+    assert (said["level"], said["logger"]) == ("info", "tocsin_node.leader.leadership")
     process.terminate()
     assert (await finished(process))[0] == 0
     assert (file.parent / "x" / "n1").is_dir()
@@ -263,7 +263,7 @@ async def test_a_fatal_error_ends_the_process_with_its_own_code(file: Path) -> N
 
 async def test_every_member_says_how_much_of_the_log_it_understands(three: Cluster) -> None:
     for server in three.servers.values():
-        heard = server.engine.peer_status
+        heard = server.group.engine.peer_status
         await until(lambda heard=heard: [peer.schema for peer in heard()] == [SCHEMA, SCHEMA])
 
 

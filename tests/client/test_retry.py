@@ -65,7 +65,7 @@ def test_what_may_pass_backs_off_and_goes_to_another_node(failure: Failure) -> N
     [
         reason
         for reason, answer in ANSWERS.items()
-        if answer.code is grpc.StatusCode.UNAVAILABLE and reason != "WORKER_SILENT"
+        if answer.code == grpc.StatusCode.UNAVAILABLE.value[0] and reason != "WORKER_SILENT"
     ],
 )
 def test_what_a_node_calls_unavailable_is_repeated(reason: str) -> None:

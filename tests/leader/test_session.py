@@ -12,9 +12,11 @@ import pytest
 from tests.support.leader import Node, WorkerStream, freeze, keep, until, virtual
 from tocsin.v1 import worker_pb2, worker_pb2_grpc
 from tocsin_node.admission import RequestError
-from tocsin_node.api._forward import RoutingInterceptor
+from tocsin_node.api.forwarder import Forwarder
+from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, RunState
+from tocsin_node.service.routing import Router
 from tocsin_node.service.workers import service as api_worker
 from tocsin_node.service.workers.service import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
 
@@ -745,8 +747,9 @@ async def test_a_session_over_grpc_works_and_is_cut_off_when_the_worker_does_not
 ) -> None:
     monkeypatch.setattr(api_worker, "SILENT_PULSES_MAX", 4)
     async with Node() as node:
-        edge = RoutingInterceptor(Standing(node), node.replica.config.api_addresses())
-        server = grpc.aio.server(interceptors=[edge])
+        forwarder = Forwarder("n1")
+        router = Router(Standing(node), node.replica.config.api_addresses(), forwarder.forward)
+        server = grpc.aio.server(interceptors=[RoutingInterceptor(router)])
         worker_pb2_grpc.add_WorkerServiceServicer_to_server(node.service, server)
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
@@ -755,7 +758,7 @@ async def test_a_session_over_grpc_works_and_is_cut_off_when_the_worker_does_not
                 await _converse(node, worker_pb2_grpc.WorkerServiceStub(channel))
         finally:
             await server.stop(None)
-            await edge.close()
+            await forwarder.close()
 
 
 async def _converse(node: Node, stub: Any) -> None:

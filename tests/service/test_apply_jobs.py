@@ -133,13 +133,13 @@ async def test_before_every_member_understands_it_the_new_form_is_not_used(
     monkeypatch.setattr(Replica, "execute", note)
     stubs = three.stubs[leader.node.id]
     async with asyncio.timeout(DEADLINE_S):
-        while leader.replica.state.schema < CreateJobs.schema:
+        while leader.group.replica.state.schema < CreateJobs.schema:
             await asyncio.sleep(0.02)
     assert said(await apply(stubs, [job("a"), job("b")])) == ["created"] * 2
     assert CreateJobs in proposed
     assert ApplyJobs not in proposed
     proposed.clear()
-    leader.replica.state.schema = CreateJobs.schema - 1
+    leader.group.replica.state.schema = CreateJobs.schema - 1
     assert said(await apply(stubs, [job("c"), job("d")])) == ["created"] * 2
     assert ApplyJobs in proposed
     assert CreateJobs not in proposed

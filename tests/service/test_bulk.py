@@ -76,11 +76,11 @@ async def test_runs_are_retried_by_name_with_an_answer_each(cluster: Cluster, on
 
 async def test_many_names_are_several_entries_and_one_request(cluster: Cluster, one: Stubs) -> None:
     runs = await several(one, 250)
-    index = cluster.servers["n1"].replica.state.index
+    index = cluster.servers["n1"].group.replica.state.index
     answer = await cancel(one, names=runs, request_id="many")
     assert answer.changed_count == 250
     assert states(cluster, runs) == ["CANCELLED"] * 250
-    state = cluster.servers["n1"].replica.state
+    state = cluster.servers["n1"].group.replica.state
     ends = [state.runs[name].end_index for name in runs]
     most = max(ends.count(one_) for one_ in set(ends))
     assert most <= _sweeps.SLICE_RUNS
@@ -107,7 +107,7 @@ async def test_a_filter_is_counted_first_and_then_done_in_slices(
     assert (answer.matched_count, answer.changed_count) == (230, 230)
     assert set(states(cluster, mine)) == {"CANCELLED"}
     assert set(states(cluster, other)) == {"PENDING"}
-    state = cluster.servers["n1"].replica.state
+    state = cluster.servers["n1"].group.replica.state
     assert {state.runs[name].reason for name in mine[-20:]} == {"wrong data"}
     (late,) = [await trigger(one, "pay/a")]
     again = await cancel(one, request_id="wide", reason="wrong data", **wide)
@@ -135,7 +135,7 @@ async def test_a_run_that_fails_anew_is_not_retried_twice_by_one_request(
     first, second = await several(one, 2)
     for name in (first, second):
         await fail(cluster, name)
-    replica = cluster.servers["n1"].replica
+    replica = cluster.servers["n1"].group.replica
     request = run_pb2.RetryRunsRequest(filter="state=FAILED", request_id="half")
     body = commands.digest("RetryRuns", request.parent, request.filter)
     key = commands.RequestKey("half", body)
@@ -155,7 +155,7 @@ async def test_a_wide_change_goes_on_without_its_caller(
     runs = await several(one, 20)
     answer = await cancel(one, filter="*", request_id="left")
     assert answer.in_progress
-    state = cluster.servers["n1"].replica.state
+    state = cluster.servers["n1"].group.replica.state
     async with asyncio.timeout(DEADLINE_S):
         while state.waiting:
             await asyncio.sleep(0.002)
@@ -170,7 +170,7 @@ async def test_a_wide_change_survives_its_leader(tmp_path: Path) -> None:
     async with running(config(tmp_path, 3, more=KEPT)) as cluster:
         leader = await cluster.leader()
         runs = await several(cluster.stubs[leader], 20)
-        replica = cluster.servers[leader].replica
+        replica = cluster.servers[leader].group.replica
         key = commands.RequestKey("wide", commands.digest("CancelRuns", "", "*", ""))
         await replica.execute(commands.SweepRuns(key, False, tuple(runs[:5]), "", False))
         await cluster.stop_node(leader)
@@ -207,7 +207,7 @@ async def test_a_job_with_many_runs_is_deleted_in_slices(cluster: Cluster, one: 
     runs = await several(one, 250)
     request = job_pb2.DeleteJobRequest(name="report", cancel_active_runs=True, request_id=rid())
     seen: list[tuple[str, ...]] = []
-    replica = cluster.servers["n1"].replica
+    replica = cluster.servers["n1"].group.replica
     replica.subscribe(lambda changes: seen.append(changes.runs))
     await one.jobs.DeleteJob(request)
     async with asyncio.timeout(DEADLINE_S):
@@ -224,12 +224,12 @@ async def test_a_watch_from_before_what_was_dropped_is_told_to_begin_anew(
     cluster: Cluster, one: Stubs
 ) -> None:
     (first, *rest) = await several(one, 3)
-    revision = cluster.servers["n1"].replica.state.index
+    revision = cluster.servers["n1"].group.replica.state.index
     await cancel(one, names=[first])
-    dropped = cluster.servers["n1"].replica.state.runs[first].revision
+    dropped = cluster.servers["n1"].group.replica.state.runs[first].revision
     request = job_pb2.DeleteJobRequest(name="report", cancel_active_runs=True, request_id=rid())
     await one.jobs.DeleteJob(request)
-    assert not cluster.servers["n1"].replica.state.runs.keys() & {first, *rest}
+    assert not cluster.servers["n1"].group.replica.state.runs.keys() & {first, *rest}
     call = one.runs.WatchRuns(run_pb2.WatchRunsRequest(from_revision=revision))
     refused = await refusal(call.read())
     assert refused.reason == "REVISION_COMPACTED"

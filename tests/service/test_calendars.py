@@ -242,7 +242,7 @@ async def test_a_change_goes_on_under_the_next_leader(
 ) -> None:
     monkeypatch.setattr(walks, "PIECE_MAX", 2)
     leader = await three.leader()
-    replica, names = three.servers[leader].replica, Wide._next_names
+    replica, names = three.servers[leader].group.replica, Wide._next_names
     halfway = asyncio.Event()
 
     async def halt_halfway(self: Wide, change: BulkOperation) -> list[str]:

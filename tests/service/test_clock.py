@@ -71,15 +71,15 @@ async def test_a_leader_whose_wall_clock_is_set_hands_over_and_time_goes_on(
 ) -> None:
     async with running(config(tmp_path, 3)) as cluster:
         old = await cluster.leader()
-        before_ms = cluster.servers[old].replica.clock.now_ms()
+        before_ms = cluster.servers[old].group.replica.clock.now_ms()
         clocks: dict[str, WrongClock] = {}
         for node_id, server in cluster.servers.items():
             clocks[node_id] = WrongClock()
-            server.replica.clock.host = clocks[node_id]
+            server.group.replica.clock.host = clocks[node_id]
         clocks[old].off_ms = 6 * HOUR_MS
         await until(lambda: old not in set(cluster.serving()) and any(cluster.serving()))
         new = await cluster.leader()
-        clock = cluster.servers[new].replica.clock
+        clock = cluster.servers[new].group.replica.clock
         assert clock.source == "continued"
         assert before_ms <= clock.now_ms() < before_ms + HOUR_MS
         await until(lambda: abs(clock.skew_ms(old) or 0) > HOUR_MS)  # it asks once a second
@@ -88,7 +88,7 @@ async def test_a_leader_whose_wall_clock_is_set_hands_over_and_time_goes_on(
         assert [node for node in skews if abs(skews[node]) > HOUR_MS] == [old]
         assert [alarm for alarm in told.alarms if not alarm.startswith(f"node {old}:")] == []
         # The base is in the log, and with it on every node.
-        states = [server.replica.state for server in cluster.servers.values()]
+        states = [server.group.replica.state for server in cluster.servers.values()]
         await until(lambda: all(state.base == states[0].base for state in states))
         assert states[0].base is not None
         assert states[0].base.source == "continued"

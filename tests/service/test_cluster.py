@@ -31,7 +31,7 @@ async def test_a_backup_comes_from_any_node_whole_and_leaves_nothing_there(
     await create(three.stubs[leader], "kept")
     follower = (await three.followers())[0]
     server = three.servers[follower]
-    await until(lambda: "default/kept" in server.replica.state.jobs)
+    await until(lambda: "default/kept" in server.group.replica.state.jobs)
     seen: list[tuple[int, int]] = []
     async with client(three) as caller:
         made = await caller.backup(
@@ -89,7 +89,7 @@ async def test_leadership_moves_to_the_node_that_is_named(three: Cluster) -> Non
     assert (nobody.code, nobody.reason) == (grpc.StatusCode.NOT_FOUND, "MEMBER_NOT_FOUND")
     await three.stop_node(other)
     server = three.servers[target]
-    await until(lambda: not all(peer.reachable for peer in server.engine.peer_status()))
+    await until(lambda: not all(peer.reachable for peer in server.group.engine.peer_status()))
     gone = await refusal(
         three.stubs[target].cluster.TransferLeadership(
             cluster_pb2.TransferLeadershipRequest(target_id=other)
@@ -103,7 +103,7 @@ async def test_a_node_that_lags_is_not_made_the_leader(three: Cluster) -> None:
     leader = await three.leader()
     target = (await three.followers())[0]
     # It takes nothing in any more, but stays linked.
-    transport = three.servers[target].engine._transport
+    transport = three.servers[target].group.engine._transport
     assert transport is not None
     receive = transport.receive
     transport.receive = lambda node, message: (
@@ -123,7 +123,7 @@ async def test_one_backup_of_a_node_at_a_time(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await create(three.stubs[await three.leader()], "kept")
-    engine, service = three.servers["n1"].engine, three.stubs["n1"].cluster
+    engine, service = three.servers["n1"].group.engine, three.stubs["n1"].cluster
     write, writes, go_on = engine.backup, asyncio.Event(), asyncio.Event()
 
     async def slow(path: Path) -> object:
@@ -154,7 +154,7 @@ async def test_a_new_log_starts_where_it_is_told_to_and_a_watch_from_before_a_re
     at = 2**50
     text = config_text(1).replace("raft: {election", f"raft: {{first_index: {at}, election")
     async with running(parse(text, path=tmp_path / "cluster.yaml", env={})) as cluster:
-        stubs, replica = cluster.stubs["n1"], cluster.servers["n1"].replica
+        stubs, replica = cluster.stubs["n1"], cluster.servers["n1"].group.replica
         created = await create(stubs, "first")
         assert int(created.uid) > at
         incarnation = replica.state.incarnation

@@ -43,7 +43,7 @@ async def trigger(stubs: Stubs, name: str = "report") -> str:
 
 async def fail(cluster: Cluster, run: str) -> None:
     """Lets a worker that nobody sees fail a run for good."""
-    replica = cluster.servers["n1"].replica
+    replica = cluster.servers["n1"].group.replica
     granted = (await replica.execute(commands.Grant(run, "w", "w"))).value
     assert isinstance(granted, Run)
     await replica.execute(

@@ -129,7 +129,7 @@ async def test_a_pause_keeps_runs_waiting_and_says_so(
     await update(queues, kind=kind, name="default", max_concurrent_runs=1)
     assert (await get(queues, "default", kind)).paused, "limits leave the pause alone"
     assert not (await resume(queues, "default", kind)).paused
-    granted = await cluster.servers["n1"].replica.execute(commands.Grant(run, "w", "w"))
+    granted = await cluster.servers["n1"].group.replica.execute(commands.Grant(run, "w", "w"))
     assert granted.value is not None
     held = await get(queues, "default", kind)
     assert (held.waiting_run_count, held.held_run_count) == (0, 1)
@@ -143,10 +143,10 @@ async def test_a_pause_keeps_runs_waiting_and_says_so(
 
 
 async def test_resuming_what_is_not_paused_changes_nothing(cluster: Cluster, queues: Any) -> None:
-    index = cluster.servers["n1"].replica.state.index
+    index = cluster.servers["n1"].group.replica.state.index
     assert not (await resume(queues, "q")).paused
-    assert cluster.servers["n1"].replica.state.gates == {}
-    assert cluster.servers["n1"].replica.state.index >= index
+    assert cluster.servers["n1"].group.replica.state.gates == {}
+    assert cluster.servers["n1"].group.replica.state.index >= index
 
 
 async def test_a_repeat_is_answered_and_not_done_again(queues: Any) -> None:

@@ -9,9 +9,11 @@ from typing import Any, get_args
 
 import grpc
 import pytest
-from google.rpc import error_details_pb2
+from google.rpc import code_pb2, error_details_pb2
 
 from tocsin_node.admission import RequestError, Violation
+from tocsin_node.api.interceptor import abort
+from tocsin_node.api.metadata import DETAILS_KEY
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.raft.engine import (
     EngineStopped,
@@ -38,7 +40,9 @@ def test_every_reason_of_a_bad_schedule_has_a_row() -> None:
 def test_the_page_for_clients_has_every_reason_with_its_code() -> None:
     rows = re.findall(r"^\| ([A-Z_]+) \| (`[^|]+`) \| [^|]+ \|$", PAGE.read_text(), re.MULTILINE)
     told = {reason: code for code, reasons in rows for reason in re.findall(r"`(\w+)`", reasons)}
-    assert told == {reason: answer.code.name for reason, answer in status.ANSWERS.items()}
+    assert told == {
+        reason: code_pb2.Code.Name(answer.code) for reason, answer in status.ANSWERS.items()
+    }
 
 
 @pytest.mark.parametrize("reason", sorted(status.ANSWERS))
@@ -46,7 +50,7 @@ def test_every_row_can_be_answered(reason: str) -> None:
     violation = Violation("a.b", "got x, allowed: y", reason)
     refusal = RequestError(reason, "a sentence", (violation,), {"job": "a/b", "run": "a/b/c"})
     answer = status.to_status(refusal)
-    assert answer.code == status.ANSWERS[reason].code.value[0]
+    assert answer.code == status.ANSWERS[reason].code
     assert answer.code > 0
     info = error_details_pb2.ErrorInfo()
     answer.details[0].Unpack(info)
@@ -74,7 +78,7 @@ def test_planned_exceptions(error: Exception, reason: str, code: grpc.StatusCode
     refusal = status.refusal_of(error, request_id="r-1")
     assert refusal is not None
     assert refusal.reason == reason
-    assert status.ANSWERS[reason].code is code
+    assert status.ANSWERS[reason].code == code.value[0]
 
 
 def test_facts_travel_with_the_refusal() -> None:
@@ -108,8 +112,8 @@ async def test_abort_ends_the_call_with_code_message_and_details() -> None:
 
     refusal = RequestError("JOB_NOT_FOUND", "no job a/b", detail={"job": "a/b"})
     with pytest.raises(Ended) as caught:
-        await status.abort(Context(), refusal, trailing=[("k", "v")])
+        await abort(Context(), refusal, trailing=[("k", "v")])
     code, message, trailing = caught.value.args
     assert (code, message) == (grpc.StatusCode.NOT_FOUND, "no job a/b")
     assert trailing[0] == ("k", "v")
-    assert trailing[1] == (status.DETAILS_KEY, status.to_status(refusal).SerializeToString())
+    assert trailing[1] == (DETAILS_KEY, status.to_status(refusal).SerializeToString())

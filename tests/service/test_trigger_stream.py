@@ -112,7 +112,7 @@ async def test_while_many_messages_are_unanswered_no_further_one_is_read(
     three: Cluster, monkeypatch: Any
 ) -> None:
     leader = await three.leader()
-    stubs, replica = three.stubs[leader], three.servers[leader].replica
+    stubs, replica = three.stubs[leader], three.servers[leader].group.replica
     await create(stubs, overlap_policy=job_pb2.OVERLAP_POLICY_ALLOW)
     begun: list[int] = []
     go_on = asyncio.Event()
@@ -152,7 +152,7 @@ async def test_a_node_that_stops_answers_what_it_has_and_ends_the_stream(three: 
 async def test_a_node_that_stops_takes_no_new_stream(three: Cluster) -> None:
     """It would wait for its end."""
     leader = await three.leader()
-    jobs = three.servers[leader]._jobs
+    jobs = three.servers[leader]._services.jobs
     assert jobs is not None
     jobs.close()
     async with asyncio.timeout(DEADLINE_S):

@@ -59,7 +59,7 @@ async def running(parsed: Config, zones: ZoneDatabase) -> AsyncIterator[Cluster]
             await start(cluster, node_id, zones)
         leader = await cluster.leader()
         # From then on the rules of zones are kept.
-        await until(lambda: cluster.servers[leader].replica.state.schema >= 2)
+        await until(lambda: cluster.servers[leader].group.replica.state.schema >= 2)
         yield cluster
     finally:
         await cluster.stop()
@@ -124,7 +124,7 @@ async def clean(stubs: Stubs) -> None:
 
 async def runs_of(cluster: Cluster, name: str) -> list[Any]:
     leader = await cluster.leader()
-    state = cluster.servers[leader].replica.state
+    state = cluster.servers[leader].group.replica.state
     return [run for run in state.runs.values() if run.job == f"default/{name}"]
 
 
@@ -180,8 +180,8 @@ async def test_an_update_moves_nothing_before_it_is_applied_and_then_by_local_ti
         leader = await cluster.leader()
         stubs = cluster.stubs[leader]
         server = cluster.servers[leader]
-        await until(lambda: all(r == new.release for _, r, _ in server.standing.releases()))
-        await until(lambda: all(linked for _, _, linked in server.standing.releases()))
+        await until(lambda: all(r == new.release for _, r, _ in server.group.fitness.releases()))
+        await until(lambda: all(linked for _, _, linked in server.group.fitness.releases()))
         alarms = (await stubs.cluster.GetStatus(cluster_pb2.GetStatusRequest())).alarms
         assert [each for each in alarms if "tocsin cluster tzdata apply" in each]
 
@@ -206,7 +206,7 @@ async def test_an_update_moves_nothing_before_it_is_applied_and_then_by_local_ti
         assert (await get(stubs, "utc")).etag == planned["utc"].etag
         await until(
             lambda: (
-                server.replica.state.jobs["default/late"].mark_time_ms
+                server.group.replica.state.jobs["default/late"].mark_time_ms
                 >= moves["late"].new_time.ToMilliseconds()
             )
         )
@@ -242,7 +242,9 @@ async def test_a_new_leader_goes_on_with_an_update_and_who_is_not_reached_does_n
             await restart(cluster, node_id, new)
         leader = await cluster.leader()
         stubs, server = cluster.stubs[leader], cluster.servers[leader]
-        await until(lambda: all(r == new.release and up for _, r, up in server.standing.releases()))
+        await until(
+            lambda: all(r == new.release and up for _, r, up in server.group.fitness.releases())
+        )
 
         walk = Wide._pass
 
@@ -258,7 +260,9 @@ async def test_a_new_leader_goes_on_with_an_update_and_who_is_not_reached_does_n
         await start(
             cluster, next(i for i in cluster.config.node_ids if i not in cluster.servers), new
         )
-        await until(lambda: all(r == new.release and up for _, r, up in server.standing.releases()))
+        await until(
+            lambda: all(r == new.release and up for _, r, up in server.group.fitness.releases())
+        )
         done = await stubs.cluster.ApplyTzdata(cluster_pb2.ApplyTzdataRequest())
         assert not done.change.HasField("end_time")
         held = await get(stubs, "j3")
@@ -330,7 +334,7 @@ async def test_calendars_in_a_zone_follow_an_update_with_the_jobs_that_name_them
         assert made.next_fire_time.seconds > int(at.timestamp()) + 80 * 86_400, "every day is out"
         await restart(cluster, "n1", new)
         stubs = cluster.stubs["n1"]
-        await until(lambda: cluster.servers["n1"].replica.state.tzdata == old.release)
+        await until(lambda: cluster.servers["n1"].group.replica.state.tzdata == old.release)
         assert (await get(stubs, "j")).next_fire_time == made.next_fire_time
         (found,) = await plan(stubs)
         (move,) = found.moves

@@ -121,13 +121,13 @@ class Cluster:
         await self.servers.pop(node_id).stop()
 
     def serving(self) -> Iterator[str]:
-        return (name for name, server in self.servers.items() if server.leadership.serves)
+        return (name for name, server in self.servers.items() if server.group.leadership.serves)
 
     async def leader(self) -> str:
         """The node that serves, once all that run agree on it."""
 
         def agreed() -> bool:
-            known = {server.leadership.leader_id for server in self.servers.values()}
+            known = {server.group.leadership.leader_id for server in self.servers.values()}
             return len(known) == 1 and known == set(self.serving())
 
         await until(agreed)

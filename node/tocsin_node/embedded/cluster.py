@@ -168,12 +168,12 @@ class EmbeddedCluster:
     async def expire_lease(self, run: str) -> None:
         """Ends the lease of a run as if its worker had been silent for too long."""
         leader = self._leader()
-        token = leader.replica.state.leases.get(run)
+        token = leader.group.replica.state.leases.get(run)
         if token is None:
-            found = leader.replica.state.runs.get(run)
+            found = leader.group.replica.state.runs.get(run)
             state = "there is no such run" if found is None else f"it is {found.state.name}"
             raise LookupError(f"{run} has no lease: {state}")
-        await leader.leases.end([Expire(run, token)])
+        await leader.group.leases.end([Expire(run, token)])
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Waits for what needs no more than a moment."""
@@ -198,12 +198,12 @@ class EmbeddedCluster:
             make_engine=make_engine,
             dial=self.wire.dial,
         )
-        port = Port(server.edge)
+        port = Port(server.interceptor)
         server.register(cast("grpc.aio.Server", port))
-        self._log.start(cast("EmbeddedEngine", server.engine))
+        self._log.start(cast("EmbeddedEngine", server.group.engine))
         self._servers[node_id] = server
         self.wire.listen(server.node.api_address, port)
-        server.leadership.start()
+        server.group.leadership.start()
 
     async def _kill(self, node_id: str) -> None:
         server = self._servers.pop(node_id)
@@ -213,7 +213,7 @@ class EmbeddedCluster:
 
     async def _elect(self, node_id: str) -> None:
         self._log.elect(node_id)
-        leadership = self._servers[node_id].leadership
+        leadership = self._servers[node_id].group.leadership
         await self.until(lambda: leadership.serves)
 
     def _failed(self, error: BaseException) -> None:
@@ -320,7 +320,7 @@ class EmbeddedCluster:
         if instant_ms is not None:
             instant_s = (instant_ms - self._base_ms) / 1_000
             self._wall_s = max(self._wall_s, min(instant_s, ends_s))
-            self._leader().leadership.look()
+            self._leader().group.leadership.look()
             return 0.0
         step_s = left_s if timeout is None else min(timeout, left_s)
         self._wall_s = min(self._wall_s + step_s, ends_s)
@@ -359,14 +359,14 @@ class EmbeddedCluster:
         With no lease, nothing counts elapsed time but sessions, which need not notice.
         """
         server = self._leader()
-        state = server.replica.state
-        if state.leases or not server.leadership.serves:
+        state = server.group.replica.state
+        if state.leases or not server.group.leadership.serves:
             return None
         now_ms = self.wall_ms()
         instants = [
             _next_due_ms(state, now_ms),
             state.next_alert_ms(),
-            server.dispatcher.permit_time_ms,
+            server.group.dispatcher.permit_time_ms,
         ]
         for name in state.waiting:
             run = state.runs[name]
@@ -384,7 +384,7 @@ class EmbeddedCluster:
         moment for each other; what was refused is tried again.
         """
         server = self._leader()
-        state, now_ms = server.replica.state, self.wall_ms()
+        state, now_ms = server.group.replica.state, self.wall_ms()
         is_due = bool(state.due_jobs(now_ms, 1))
         waits = bool(self._attempts) and any(
             state.runs[name].ready_time_ms <= now_ms for name in state.waiting

@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 
 import grpc
 
-from tocsin_node.api._forward import RoutingInterceptor
+from tocsin_node.api.interceptor import RoutingInterceptor
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 _T = TypeVar("_T")
@@ -59,8 +59,8 @@ class Wire:
 class Port:
     """The API of one node: stands in for grpc.aio.Server where services are registered."""
 
-    def __init__(self, edge: RoutingInterceptor) -> None:
-        self._edge = edge
+    def __init__(self, interceptor: RoutingInterceptor) -> None:
+        self._interceptor = interceptor
         self._services: list[grpc.GenericRpcHandler] = []
         self._calls: set[asyncio.Task[Any]] = set()
         self._open = True
@@ -88,7 +88,7 @@ class Port:
         """
         handler = await self._handler(method)
         context = _Context(metadata, timeout)
-        answer = handler.unary_unary(handler.request_deserializer(request), context)
+        answer = handler.unary_unary(_decoded(handler, request), context)
         response = await self._served(self._spawn(answer), context)
         return handler.response_serializer(response), context.trailing
 
@@ -116,7 +116,7 @@ class Port:
         if not self._open:
             raise _unreachable()
         details = cast("grpc.HandlerCallDetails", _Details(method))
-        handler = await self._edge.intercept_service(self._find, details)
+        handler = await self._interceptor.intercept_service(self._find, details)
         if handler is None:
             raise _error(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         return handler
@@ -203,8 +203,7 @@ class _Stream:
         if request is None:
             await handler.stream_stream(self._iterate(), self.context)
             return
-        message = handler.request_deserializer(request)
-        async for response in handler.unary_stream(message, self.context):
+        async for response in handler.unary_stream(_decoded(handler, request), self.context):
             await self._put(response)
 
     async def read(self) -> Any:
@@ -227,14 +226,14 @@ class _Stream:
 
     async def _iterate(self) -> AsyncIterator[Any]:
         while (request := await self.requests.get()) is not _EOF:
-            yield self._handler.request_deserializer(request)
+            yield _decoded(self._handler, request)
 
 
 # -- the caller's side -----------------------------------------------------------------------------
 
 
 class _Channel:
-    """As much of grpc.aio.Channel as generated stubs, the client and the edge use."""
+    """As much of grpc.aio.Channel as generated stubs, the client and the forwarder use."""
 
     def __init__(self, wire: Wire, address: str) -> None:
         self._wire = wire
@@ -388,6 +387,11 @@ class _StreamCall:
         if self._stream is None:
             raise asyncio.InvalidStateError("the call was cancelled")
         return await asyncio.shield(self._stream)
+
+
+def _decoded(handler: Any, data: bytes) -> Any:
+    """As in gRPC, a handler without a deserializer receives bytes."""
+    return data if handler.request_deserializer is None else handler.request_deserializer(data)
 
 
 def _error(code: grpc.StatusCode, details: str, trailing: Metadata = ()) -> grpc.aio.AioRpcError:

@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.api._forward import request_time_ms, timeout_s
 from tocsin_node.core import machine
 from tocsin_node.core.command import Command, RequestKey, digest
 from tocsin_node.core.result import Reason
@@ -22,6 +21,7 @@ from tocsin_node.planning import planner
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.service import status
+from tocsin_node.service.context import CallContext
 
 REPLANS_MAX = 8  # of one change, while others change the same thing
 
@@ -88,7 +88,7 @@ class ServiceBase:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
 
-    async def _change(self, decide: Decide, context: Any, *, name: str = "") -> Any:
+    async def _change(self, decide: Decide, context: CallContext, *, name: str = "") -> Any:
         """Decides and proposes, again while others change the same thing; then what it yielded.
 
         A job that is given by its name and waits for a wide change is reached by that one first.
@@ -100,7 +100,7 @@ class ServiceBase:
             if name:
                 await self._reach(name, context)
             try:
-                decided = await settled(decide, self._replica, timeout=timeout_s(context))
+                decided = await settled(decide, self._replica, timeout=context.timeout_s())
             except RequestError:
                 if is_current:
                     raise
@@ -113,7 +113,7 @@ class ServiceBase:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):
                 try:
-                    applied = await self._replica.execute(decided, timeout=timeout_s(context))
+                    applied = await self._replica.execute(decided, timeout=context.timeout_s())
                 except Refused as refused:
                     if refused.rejected.reason not in _MOVED or attempt + 1 == REPLANS_MAX:
                         raise
@@ -121,11 +121,11 @@ class ServiceBase:
                 return applied.value
             if decided is not None and is_current:
                 return decided.answer
-            await self._replica.engine.read_barrier(timeout=timeout_s(context))
+            await self._replica.engine.read_barrier(timeout=context.timeout_s())
             is_current = True
         raise RequestError("STALE_PLAN", "it changes too often to be changed now; try again")
 
-    async def _reach(self, name: str, context: Any) -> None:
+    async def _reach(self, name: str, context: CallContext) -> None:
         """Takes the steps of wide changes that the job still waits for."""
         state = self._replica.state
         for _ in range(REPLANS_MAX):
@@ -134,9 +134,9 @@ class ServiceBase:
             if step is None:
                 return
             with contextlib.suppress(Refused):  # somebody else came first: look again
-                await self._replica.execute(step, timeout=timeout_s(context))
+                await self._replica.execute(step, timeout=context.timeout_s())
 
-    async def _execute(self, command: Command, context: Any) -> Any:
+    async def _execute(self, command: Command, context: CallContext) -> Any:
         """Proposes what is not refused as the state is now; what it yielded.
 
         Raises:
@@ -146,13 +146,15 @@ class ServiceBase:
             await self._fresh(False, context)
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)
-        applied = await self._replica.execute(command, timeout=timeout_s(context))
+        applied = await self._replica.execute(command, timeout=context.timeout_s())
         return applied.value
 
-    def _key(self, method: str, request_id: str, faults: Violations, *body: object) -> RequestKey:
+    def _key(
+        self, context: CallContext, method: str, request_id: str, faults: Violations, *body: object
+    ) -> RequestKey:
         admission.request_id(request_id, faults)
         # A caller's clock that is ahead must not make its requests newer than they can be.
-        sent_ms = min(request_time_ms(), self._replica.clock.now_ms())
+        sent_ms = min(context.request_time_ms, self._replica.clock.now_ms())
         return RequestKey(request_id, digest(method, *body), sent_ms)
 
     def _repeated(self, key: RequestKey) -> int | None:
@@ -169,7 +171,7 @@ class ServiceBase:
             raise RequestError("REQUEST_ID_REUSED", message, detail={"subject": known.subject})
         return known.index
 
-    async def _fresh(self, stale_ok: bool, context: Any) -> None:
+    async def _fresh(self, stale_ok: bool, context: CallContext) -> None:
         """Waits until the local state holds every write acknowledged before the call."""
         if not stale_ok:
-            await self._replica.engine.read_barrier(timeout=timeout_s(context))
+            await self._replica.engine.read_barrier(timeout=context.timeout_s())

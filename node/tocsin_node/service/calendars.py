@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import cast
 
 from msgspec.structs import replace
 
-from tocsin.v1 import calendar_pb2, calendar_pb2_grpc
+from tocsin.v1 import calendar_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, calendar_name
 from tocsin_node.admission.calendars import DAY_S, calendar_spec
-from tocsin_node.api._forward import timeout_s
 from tocsin_node.core.command import Command, DeleteCalendar, SetCalendar
 from tocsin_node.core.model import SECOND_MS, Calendar, CalendarSpec, WideKind
 from tocsin_node.core.rules import bulk
@@ -22,6 +21,7 @@ from tocsin_node.schedule import clock_text, exclusion_of, load_zone, local_text
 from tocsin_node.service import _convert, status
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
 from tocsin_node.service.base import Known, ServiceBase
+from tocsin_node.service.context import CallContext
 
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
@@ -38,7 +38,7 @@ _WEEKDAYS = (
 )
 
 
-class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
+class CalendarService(ServiceBase):
     """Serves from the replica of this node; which calls reach it, the edge decides."""
 
     def __init__(self, replica: Replica, slices: Slices, zones: ZoneKeeper) -> None:
@@ -47,12 +47,12 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
         self._zones = zones
 
     async def CreateCalendar(  # noqa: N802
-        self, request: calendar_pb2.CreateCalendarRequest, context: Any
+        self, request: calendar_pb2.CreateCalendarRequest, context: CallContext
     ) -> calendar_pb2.CreateCalendarResponse:
         faults = Violations()
         name = calendar_name(request.calendar.name, "calendar.name", faults)
         spec = calendar_spec(request.calendar, faults)
-        key = self._key("CreateCalendar", request.request_id, faults, name, spec)
+        key = self._key(context, "CreateCalendar", request.request_id, faults, name, spec)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
@@ -67,19 +67,26 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
             return SetCalendar(key, name, 0, self._by_rules(spec))
 
         if not request.validate_only:
-            await self._zones.know([spec], timeout=timeout_s(context))
+            await self._zones.know([spec], timeout=context.timeout_s())
         stored = self._answer(await self._change(decide, context))
         return calendar_pb2.CreateCalendarResponse(calendar=stored)
 
     async def UpdateCalendar(  # noqa: N802
-        self, request: calendar_pb2.UpdateCalendarRequest, context: Any
+        self, request: calendar_pb2.UpdateCalendarRequest, context: CallContext
     ) -> calendar_pb2.UpdateCalendarResponse:
         faults = Violations()
         name = calendar_name(request.calendar.name, "calendar.name", faults)
         spec = calendar_spec(request.calendar, faults)
         etag = admission.etag(request.calendar.etag, "calendar.etag", faults)
         key = self._key(
-            "UpdateCalendar", request.request_id, faults, name, spec, etag, request.allow_missing
+            context,
+            "UpdateCalendar",
+            request.request_id,
+            faults,
+            name,
+            spec,
+            etag,
+            request.allow_missing,
         )
         faults.refuse_if_any()
 
@@ -102,7 +109,7 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
             return SetCalendar(key, name, 0 if old is None else old.version, self._by_rules(spec))
 
         if not request.validate_only:
-            await self._zones.know([spec], timeout=timeout_s(context))
+            await self._zones.know([spec], timeout=context.timeout_s())
         changed = await self._change(decide, context)
         if isinstance(changed, calendar_pb2.UpdateCalendarResponse):
             return changed
@@ -110,18 +117,18 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
         return _updated(stored, created=stored.uid == stored.etag, changed=True)
 
     async def DeleteCalendar(  # noqa: N802
-        self, request: calendar_pb2.DeleteCalendarRequest, context: Any
+        self, request: calendar_pb2.DeleteCalendarRequest, context: CallContext
     ) -> calendar_pb2.DeleteCalendarResponse:
         faults = Violations()
         name = calendar_name(request.name, "name", faults)
         etag = admission.etag(request.etag, "etag", faults)
-        key = self._key("DeleteCalendar", request.request_id, faults, name, etag)
+        key = self._key(context, "DeleteCalendar", request.request_id, faults, name, etag)
         faults.refuse_if_any()
         await self._change(lambda: DeleteCalendar(key, name, etag), context)
         return calendar_pb2.DeleteCalendarResponse()
 
     async def GetCalendar(  # noqa: N802
-        self, request: calendar_pb2.GetCalendarRequest, context: Any
+        self, request: calendar_pb2.GetCalendarRequest, context: CallContext
     ) -> calendar_pb2.GetCalendarResponse:
         faults = Violations()
         name = calendar_name(request.name, "name", faults)
@@ -130,7 +137,7 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
         return calendar_pb2.GetCalendarResponse(calendar=self._shown(name))
 
     async def ListCalendars(  # noqa: N802
-        self, request: calendar_pb2.ListCalendarsRequest, context: Any
+        self, request: calendar_pb2.ListCalendarsRequest, context: CallContext
     ) -> calendar_pb2.ListCalendarsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False)
@@ -162,7 +169,7 @@ class CalendarService(ServiceBase, calendar_pb2_grpc.CalendarServiceServicer):
         return response
 
     async def PreviewCalendar(  # noqa: N802
-        self, request: calendar_pb2.PreviewCalendarRequest, context: Any
+        self, request: calendar_pb2.PreviewCalendarRequest, context: CallContext
     ) -> calendar_pb2.PreviewCalendarResponse:
         faults = Violations()
         spec = calendar_spec(request.calendar, faults)

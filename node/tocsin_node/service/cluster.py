@@ -13,11 +13,9 @@ import os
 import secrets
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any
 
-from tocsin.v1 import cluster_pb2, cluster_pb2_grpc
+from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
-from tocsin_node.api._forward import LeaderStatus, timeout_s
 from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
 from tocsin_node.core.command import ClockBase
 from tocsin_node.fitness import NodeFitness
@@ -32,6 +30,8 @@ from tocsin_node.raft.engine import (
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.routing import LeaderStatus
 
 # Writes wait while leadership moves, so it is tried for no longer than this.
 TRANSFER_TIMEOUT_S = 3.0
@@ -48,7 +48,7 @@ _ROLES = {
 }
 
 
-class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
+class ClusterService:
     """Args:
     folder: where a backup may lie while it is sent; the node removes what is left at its start.
     worker_count: sessions that this node serves now.
@@ -75,7 +75,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         self._version = importlib.metadata.version("tocsin")
 
     async def GetStatus(  # noqa: N802
-        self, request: cluster_pb2.GetStatusRequest, context: Any
+        self, request: cluster_pb2.GetStatusRequest, context: CallContext
     ) -> cluster_pb2.GetStatusResponse:
         replica, engine, state = self._replica, self._replica.engine, self._replica.state
         config = replica.config
@@ -118,7 +118,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         return response
 
     async def TrustClock(  # noqa: N802
-        self, request: cluster_pb2.TrustClockRequest, context: Any
+        self, request: cluster_pb2.TrustClockRequest, context: CallContext
     ) -> cluster_pb2.TrustClockResponse:
         clock, node_id = self._replica.clock, request.node_id
         if node_id not in self._replica.config.node_ids:
@@ -128,7 +128,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 detail={"node": node_id[:64]},  # the name itself, for programs
             )
         # Also so that a leader that is none any more changes nothing.
-        await self._replica.engine.confirm_leadership(timeout=timeout_s(context))
+        await self._replica.engine.confirm_leadership(timeout=context.timeout_s())
         try:
             clock.trust(node_id)
         except MajorityDisagrees as agreed:
@@ -150,21 +150,21 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     # -- time zones ------------------------------------------------------------------------------
 
     async def GetTzdata(  # noqa: N802
-        self, request: cluster_pb2.GetTzdataRequest, context: Any
+        self, request: cluster_pb2.GetTzdataRequest, context: CallContext
     ) -> cluster_pb2.GetTzdataResponse:
-        await self._replica.engine.read_barrier(timeout=timeout_s(context))
+        await self._replica.engine.read_barrier(timeout=context.timeout_s())
         return await self._tzdata.status()
 
     async def PreviewTzdata(  # noqa: N802
-        self, request: cluster_pb2.PreviewTzdataRequest, context: Any
+        self, request: cluster_pb2.PreviewTzdataRequest, context: CallContext
     ) -> cluster_pb2.PreviewTzdataResponse:
-        await self._replica.engine.read_barrier(timeout=timeout_s(context))
+        await self._replica.engine.read_barrier(timeout=context.timeout_s())
         return await self._tzdata.preview(request)
 
     async def ApplyTzdata(  # noqa: N802
-        self, request: cluster_pb2.ApplyTzdataRequest, context: Any
+        self, request: cluster_pb2.ApplyTzdataRequest, context: CallContext
     ) -> cluster_pb2.ApplyTzdataResponse:
-        return await self._tzdata.apply(timeout=timeout_s(context))
+        return await self._tzdata.apply(timeout=context.timeout_s())
 
     def _member(self, proto: cluster_pb2.Member, node_id: str, peer: PeerStatus | None) -> None:
         engine, node = self._replica.engine, self._replica.config.node(node_id)
@@ -191,13 +191,13 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     # -- leadership ------------------------------------------------------------------------------
 
     async def TransferLeadership(  # noqa: N802
-        self, request: cluster_pb2.TransferLeadershipRequest, context: Any
+        self, request: cluster_pb2.TransferLeadershipRequest, context: CallContext
     ) -> cluster_pb2.TransferLeadershipResponse:
         engine, target_id = self._replica.engine, request.target_id
         if target_id and target_id not in self._replica.config.node_ids:
             raise RequestError("MEMBER_NOT_FOUND", f"there is no node {shown(target_id)}")
         self._refuse_far_behind(target_id)
-        timeout = min(TRANSFER_TIMEOUT_S, timeout_s(context))
+        timeout = min(TRANSFER_TIMEOUT_S, context.timeout_s())
         leader_id = await engine.transfer(target_id or None, timeout=timeout)
         return cluster_pb2.TransferLeadershipResponse(leader_id=leader_id, term=engine.term)
 
@@ -218,7 +218,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     # -- backups ---------------------------------------------------------------------------------
 
     async def StreamSnapshot(  # noqa: N802
-        self, request: cluster_pb2.StreamSnapshotRequest, context: Any
+        self, request: cluster_pb2.StreamSnapshotRequest, context: CallContext
     ) -> AsyncIterator[cluster_pb2.StreamSnapshotResponse]:
         """Writes the state to a file first: it is sent at the caller's pace, and changes on."""
         if self._backing_up:

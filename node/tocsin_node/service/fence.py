@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
-from tocsin.v1 import fence_pb2, fence_pb2_grpc
+from tocsin.v1 import fence_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import DAY_MS, Fence
 from tocsin_node.service import _convert
 from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
 
 RESOURCE = re.compile(r"[A-Za-z0-9._:/@-]{1,256}")
 RESOURCE_ALLOWED = "1 to 256 of A-Z a-z 0-9 . _ : / @ -"
@@ -20,11 +20,11 @@ TTL_MS_MIN = 60_000
 TTL_MS_MAX = 365 * DAY_MS
 
 
-class FenceService(ServiceBase, fence_pb2_grpc.FenceServiceServicer):
+class FenceService(ServiceBase):
     """The fences of one replica."""
 
     async def AdvanceFence(  # noqa: N802
-        self, request: fence_pb2.AdvanceFenceRequest, context: Any
+        self, request: fence_pb2.AdvanceFenceRequest, context: CallContext
     ) -> fence_pb2.AdvanceFenceResponse:
         faults = Violations()
         resource = _resource(request.resource, faults)
@@ -44,7 +44,7 @@ class FenceService(ServiceBase, fence_pb2_grpc.FenceServiceServicer):
         return fence_pb2.AdvanceFenceResponse(fence=_shown(fence))
 
     async def GetFence(  # noqa: N802
-        self, request: fence_pb2.GetFenceRequest, context: Any
+        self, request: fence_pb2.GetFenceRequest, context: CallContext
     ) -> fence_pb2.GetFenceResponse:
         faults = Violations()
         resource = _resource(request.resource, faults)

@@ -10,9 +10,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any
 
-from tocsin.v1 import queue_pb2, queue_pb2_grpc
+from tocsin.v1 import queue_pb2
 from tocsin_node import admission
 from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
@@ -22,6 +21,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.service._filters import queue_filter
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
 from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
 
 RATE_INTERVAL_MS_MAX = 31 * DAY_MS
 
@@ -44,7 +44,7 @@ class _Limits:
     burst: int
 
 
-class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
+class QueueService(ServiceBase):
     """Serves from the replica of this node; which calls reach it, the edge decides.
 
     Args:
@@ -61,7 +61,7 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
     # -- changes -------------------------------------------------------------------------------
 
     async def UpdateQueue(  # noqa: N802
-        self, request: queue_pb2.UpdateQueueRequest, context: Any
+        self, request: queue_pb2.UpdateQueueRequest, context: CallContext
     ) -> queue_pb2.UpdateQueueResponse:
         faults = Violations()
         kind = _kind(request.queue.kind, "queue.kind", faults)
@@ -69,7 +69,7 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
         limits = _limits(request.queue, faults)
         etag = admission.etag(request.queue.etag, "queue.etag", faults)
         body = (kind, name, etag, *_parts(limits))
-        key = self._key("UpdateQueue", request.request_id, faults, *body)
+        key = self._key(context, "UpdateQueue", request.request_id, faults, *body)
         faults.refuse_if_any()
         if request.validate_only:
             await self._fresh(False, context)
@@ -87,24 +87,24 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
         return queue_pb2.UpdateQueueResponse(queue=await self._set(command, context))
 
     async def PauseQueue(  # noqa: N802
-        self, request: queue_pb2.PauseQueueRequest, context: Any
+        self, request: queue_pb2.PauseQueueRequest, context: CallContext
     ) -> queue_pb2.PauseQueueResponse:
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)
         name = _name(request.name, "name", faults)
         note = admission.note(request.note, "note", faults)
-        key = self._key("PauseQueue", request.request_id, faults, kind, name, note)
+        key = self._key(context, "PauseQueue", request.request_id, faults, kind, name, note)
         faults.refuse_if_any()
         command = commands.PauseGate(key, kind, name, True, note)
         return queue_pb2.PauseQueueResponse(queue=await self._set(command, context))
 
     async def ResumeQueue(  # noqa: N802
-        self, request: queue_pb2.ResumeQueueRequest, context: Any
+        self, request: queue_pb2.ResumeQueueRequest, context: CallContext
     ) -> queue_pb2.ResumeQueueResponse:
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)
         name = _name(request.name, "name", faults)
-        key = self._key("ResumeQueue", request.request_id, faults, kind, name)
+        key = self._key(context, "ResumeQueue", request.request_id, faults, kind, name)
         faults.refuse_if_any()
         await self._fresh(False, context)
         gate = self._replica.state.gates.get((kind, name))
@@ -114,19 +114,19 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
         return queue_pb2.ResumeQueueResponse(queue=await self._set(command, context))
 
     async def DeleteQueue(  # noqa: N802
-        self, request: queue_pb2.DeleteQueueRequest, context: Any
+        self, request: queue_pb2.DeleteQueueRequest, context: CallContext
     ) -> queue_pb2.DeleteQueueResponse:
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)
         name = _name(request.name, "name", faults)
         etag = admission.etag(request.etag, "etag", faults)
-        key = self._key("DeleteQueue", request.request_id, faults, kind, name, etag)
+        key = self._key(context, "DeleteQueue", request.request_id, faults, kind, name, etag)
         faults.refuse_if_any()
         await self._execute(commands.DeleteGate(key, kind, name, etag), context)
         return queue_pb2.DeleteQueueResponse()
 
     async def _set(
-        self, command: commands.SetGate | commands.PauseGate, context: Any
+        self, command: commands.SetGate | commands.PauseGate, context: CallContext
     ) -> queue_pb2.Queue:
         await self._execute(command, context)
         return await self._shown(command.kind, command.name)
@@ -157,7 +157,7 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
     # -- reads ---------------------------------------------------------------------------------
 
     async def GetQueue(  # noqa: N802
-        self, request: queue_pb2.GetQueueRequest, context: Any
+        self, request: queue_pb2.GetQueueRequest, context: CallContext
     ) -> queue_pb2.GetQueueResponse:
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)
@@ -167,7 +167,7 @@ class QueueService(ServiceBase, queue_pb2_grpc.QueueServiceServicer):
         return queue_pb2.GetQueueResponse(queue=await self._shown(kind, name))
 
     async def ListQueues(  # noqa: N802
-        self, request: queue_pb2.ListQueuesRequest, context: Any
+        self, request: queue_pb2.ListQueuesRequest, context: CallContext
     ) -> queue_pb2.ListQueuesResponse:
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)

@@ -16,10 +16,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tocsin.v1 import run_pb2, run_pb2_grpc
+from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
-from tocsin_node.api._forward import request_time_ms, timeout_s
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
 from tocsin_node.core.command import RequestKey, digest
@@ -41,6 +40,7 @@ from tocsin_node.service._pages import (
     encode_token,
 )
 from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
+from tocsin_node.service.context import CallContext
 
 HEARTBEAT_MS = 2_000  # of silent watches; promised at least every 5 s
 # A pause after each change that is noticed, so that those of a burst travel in one frame.
@@ -55,7 +55,7 @@ _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
 _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
 
 
-class RunService(run_pb2_grpc.RunServiceServicer):
+class RunService:
     """Serves from the replica of this node; which unary calls reach it, the edge decides."""
 
     def __init__(
@@ -90,7 +90,7 @@ class RunService(run_pb2_grpc.RunServiceServicer):
     # -- unary ---------------------------------------------------------------------------------
 
     async def GetRun(  # noqa: N802
-        self, request: run_pb2.GetRunRequest, context: Any
+        self, request: run_pb2.GetRunRequest, context: CallContext
     ) -> run_pb2.GetRunResponse:
         faults = Violations()
         name = admission.run_name(request.name, "name", faults)
@@ -102,7 +102,7 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         return run_pb2.GetRunResponse(run=self._shown(run))
 
     async def ListRuns(  # noqa: N802
-        self, request: run_pb2.ListRunsRequest, context: Any
+        self, request: run_pb2.ListRunsRequest, context: CallContext
     ) -> run_pb2.ListRunsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
@@ -136,7 +136,7 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         return response
 
     async def CancelRuns(  # noqa: N802
-        self, request: run_pb2.CancelRunsRequest, context: Any
+        self, request: run_pb2.CancelRunsRequest, context: CallContext
     ) -> run_pb2.CancelRunsResponse:
         faults = Violations()
         reason = admission.note(request.reason, "reason", faults)
@@ -162,7 +162,7 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         return run_pb2.CancelRunsResponse(**await self._sweep(request, wide, body, faults, context))
 
     async def RetryRuns(  # noqa: N802
-        self, request: run_pb2.RetryRunsRequest, context: Any
+        self, request: run_pb2.RetryRunsRequest, context: CallContext
     ) -> run_pb2.RetryRunsResponse:
         faults = Violations()
         names = _names(request, faults)
@@ -190,8 +190,10 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         if request.request_id or not request.validate_only:
             admission.request_id(request.request_id, faults)
 
-    def _key(self, request_id: str, body: bytes) -> RequestKey:
-        return RequestKey(request_id, body, min(request_time_ms(), self._replica.clock.now_ms()))
+    def _key(self, context: CallContext, request_id: str, body: bytes) -> RequestKey:
+        return RequestKey(
+            request_id, body, min(context.request_time_ms, self._replica.clock.now_ms())
+        )
 
     async def _change(
         self,
@@ -199,14 +201,14 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         names: tuple[str, ...],
         command: Callable[[RequestKey, tuple[str, ...]], commands.Command],
         body: bytes,
-        context: Any,
+        context: CallContext,
     ) -> dict[str, Any]:
         """Changes the runs of these names in slices, each an entry under an id of its own.
 
         The first has the caller's id, the others one that no caller can choose. If the leader is
         lost in between, the repeat answers the slices that were done, and does the others.
         """
-        key = self._key(request_id, body)
+        key = self._key(context, request_id, body)
         results: list[run_pb2.ItemResult] = []
         for at in range(0, len(names), SLICE_RUNS):
             part = names[at : at + SLICE_RUNS]
@@ -216,13 +218,13 @@ class RunService(run_pb2_grpc.RunServiceServicer):
                 await self._fresh(False, context)
                 if (refused := machine.refusal(self._replica.state, change)) is not None:
                     raise status.of_rejected(refused)
-            applied = await self._replica.execute(change, timeout=timeout_s(context))
+            applied = await self._replica.execute(change, timeout=context.timeout_s())
             refusals: Any = applied.value
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
         return _counted(results)
 
     async def _would_change(
-        self, names: tuple[str, ...], *, retry: bool, context: Any
+        self, names: tuple[str, ...], *, retry: bool, context: CallContext
     ) -> dict[str, Any]:
         """What a change of these names would answer now; nothing is written."""
         await self._fresh(False, context)
@@ -231,7 +233,12 @@ class RunService(run_pb2_grpc.RunServiceServicer):
         return _counted([_item(name, refusal(state, name)) for name in names])
 
     async def _sweep(
-        self, request: _ChangeRequest, wide: Wide, body: bytes, faults: Violations, context: Any
+        self,
+        request: _ChangeRequest,
+        wide: Wide,
+        body: bytes,
+        faults: Violations,
+        context: CallContext,
     ) -> dict[str, Any]:
         """Changes what a filter finds, or counts it."""
         self._check_id(request, faults)
@@ -246,18 +253,18 @@ class RunService(run_pb2_grpc.RunServiceServicer):
                     run_pb2.MatchedJob(job=job, run_count=count) for job, count in most
                 ],
             }
-        key = self._key(request.request_id, body)
-        swept = await self._sweeps.change(key, wide, timeout=timeout_s(context))
+        key = self._key(context, request.request_id, body)
+        swept = await self._sweeps.change(key, wide, timeout=context.timeout_s())
         return {
             "matched_count": swept.matched_count,
             "changed_count": swept.changed_count,
             "in_progress": not swept.done,
         }
 
-    async def _fresh(self, stale_ok: bool, context: Any) -> None:
+    async def _fresh(self, stale_ok: bool, context: CallContext) -> None:
         """Waits until the local state holds every write acknowledged before the call."""
         if not stale_ok:
-            await self._replica.engine.read_barrier(timeout=timeout_s(context))
+            await self._replica.engine.read_barrier(timeout=context.timeout_s())
 
     def _shown(self, run: Run) -> run_pb2.Run:
         """The run as it is stored, with what only the leader's memory knows of it."""
@@ -270,7 +277,7 @@ class RunService(run_pb2_grpc.RunServiceServicer):
     # -- watch ---------------------------------------------------------------------------------
 
     async def WatchRuns(  # noqa: N802
-        self, request: run_pb2.WatchRunsRequest, context: Any
+        self, request: run_pb2.WatchRunsRequest, context: CallContext
     ) -> AsyncIterator[run_pb2.WatchRunsResponse]:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)

@@ -1,4 +1,4 @@
-"""The one table from a reason to its gRPC code and details; the only place that ends calls badly.
+"""Maps each error reason to its `google.rpc` code and details.
 
 A refused call carries `google.rpc.Status` with `ErrorInfo` (domain `tocsin.v1`, the reason, facts
 by name) and what else its reason promises: `BadRequest` with every field at fault, `RetryInfo`,
@@ -10,13 +10,11 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, NoReturn
 
-import grpc
 from google.protobuf.message import Message
-from google.rpc import error_details_pb2, status_pb2
+from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from tocsin_node.admission import RequestError, printable
 from tocsin_node.core.result import Reason, Rejected
@@ -34,7 +32,6 @@ from tocsin_node.raft.engine import (
 from tocsin_node.replica import Refused
 
 DOMAIN = "tocsin.v1"
-DETAILS_KEY = "grpc-status-details-bin"
 # How long a client should wait before it tries again, where that can help.
 ELECTION_RETRY_MS = 200
 OVERLOAD_RETRY_MS = 1_000
@@ -47,9 +44,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Answer:
-    """How one reason is answered: its gRPC code, and what its details hold beside ErrorInfo."""
+    """A reason's `google.rpc.Code`, and the details it carries in addition to ErrorInfo."""
 
-    code: grpc.StatusCode
+    code: int
     details: Details
 
 
@@ -92,71 +89,69 @@ def _quota(refusal: RequestError) -> list[Message]:
     return [failure]
 
 
-_Code = grpc.StatusCode
-
 ANSWERS: Mapping[str, Answer] = {
     # Who answers, and whether anybody can.
-    "NOT_LEADER": Answer(_Code.UNAVAILABLE, _nothing),
-    "NO_LEADER": Answer(_Code.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
-    "LEADER_NOT_READY": Answer(_Code.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
-    "SHUTTING_DOWN": Answer(_Code.UNAVAILABLE, _nothing),
+    "NOT_LEADER": Answer(code_pb2.UNAVAILABLE, _nothing),
+    "NO_LEADER": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "LEADER_NOT_READY": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "SHUTTING_DOWN": Answer(code_pb2.UNAVAILABLE, _nothing),
     # Not UNAVAILABLE: retry policies send that again blindly, under another request id too.
-    "OUTCOME_UNKNOWN": Answer(_Code.UNKNOWN, _nothing),
-    "OVERLOADED": Answer(_Code.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
-    "DISK_FULL": Answer(_Code.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
-    "INTERNAL": Answer(_Code.INTERNAL, _nothing),
+    "OUTCOME_UNKNOWN": Answer(code_pb2.UNKNOWN, _nothing),
+    "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
+    "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
+    "INTERNAL": Answer(code_pb2.INTERNAL, _nothing),
     # What is wrong with the request.
-    "FIELD_INVALID": Answer(_Code.INVALID_ARGUMENT, _bad_request),
-    "BAD_CRON": Answer(_Code.INVALID_ARGUMENT, _bad_request),
-    "BAD_TIME_ZONE": Answer(_Code.INVALID_ARGUMENT, _bad_request),
-    "PAYLOAD_TOO_LARGE": Answer(_Code.INVALID_ARGUMENT, _bad_request),
-    "PAGE_TOKEN_INVALID": Answer(_Code.INVALID_ARGUMENT, _bad_request),
-    "CLUSTER_ID_MISMATCH": Answer(_Code.INVALID_ARGUMENT, _nothing),
-    "REQUEST_ID_REUSED": Answer(_Code.INVALID_ARGUMENT, _nothing),
-    "REVISION_COMPACTED": Answer(_Code.OUT_OF_RANGE, _nothing),
+    "FIELD_INVALID": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
+    "BAD_CRON": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
+    "BAD_TIME_ZONE": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
+    "PAYLOAD_TOO_LARGE": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
+    "PAGE_TOKEN_INVALID": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
+    "CLUSTER_ID_MISMATCH": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
+    "REQUEST_ID_REUSED": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
+    "REVISION_COMPACTED": Answer(code_pb2.OUT_OF_RANGE, _nothing),
     # What the state says.
-    "JOB_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Job")),
-    "RUN_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Run")),
-    "JOB_EXISTS": Answer(_Code.ALREADY_EXISTS, _resource("Job")),
-    "ETAG_MISMATCH": Answer(_Code.ABORTED, _nothing),
-    "STALE_PLAN": Answer(_Code.ABORTED, _retry_after(ELECTION_RETRY_MS)),
-    "DEPENDENCY_CYCLE": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "REQUEST_EXPIRED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "SCHEMA_TOO_OLD": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "SCHEMA_UNCONFIRMED": Answer(_Code.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
-    "RUN_FINISHED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "JOB_HAS_ACTIVE_RUNS": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "CLOCK_UNKNOWN": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "CLOCK_KNOWN": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "NODE_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Node")),
-    "NODE_NOT_MEASURED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "TZDATA_TOO_OLD": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "TZDATA_NOT_EVERYWHERE": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "QUOTA_EXCEEDED": Answer(_Code.RESOURCE_EXHAUSTED, _quota),
-    "FENCED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "NOT_DUE": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "NOT_READY": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "BLOCKED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "RUN_NOT_ENDED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "RUN_SUCCEEDED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "RUN_LAPSED": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "WORKER_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Worker")),
-    "WORKER_SILENT": Answer(_Code.UNAVAILABLE, _nothing),
-    "QUEUE_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Queue")),
-    "CALENDAR_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Calendar")),
-    "CALENDAR_EXISTS": Answer(_Code.ALREADY_EXISTS, _resource("Calendar")),
-    "CALENDAR_IN_USE": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "WIDE_CHANGE_IN_PROGRESS": Answer(_Code.ABORTED, _retry_after(OVERLOAD_RETRY_MS)),
-    "DEADLINE_PASSED": Answer(_Code.FAILED_PRECONDITION, _nothing),
+    "JOB_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Job")),
+    "RUN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
+    "JOB_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Job")),
+    "ETAG_MISMATCH": Answer(code_pb2.ABORTED, _nothing),
+    "STALE_PLAN": Answer(code_pb2.ABORTED, _retry_after(ELECTION_RETRY_MS)),
+    "DEPENDENCY_CYCLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "REQUEST_EXPIRED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "SCHEMA_TOO_OLD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "SCHEMA_UNCONFIRMED": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "RUN_FINISHED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "JOB_HAS_ACTIVE_RUNS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "CLOCK_UNKNOWN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "CLOCK_KNOWN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "NODE_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Node")),
+    "NODE_NOT_MEASURED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TZDATA_TOO_OLD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TZDATA_NOT_EVERYWHERE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "QUOTA_EXCEEDED": Answer(code_pb2.RESOURCE_EXHAUSTED, _quota),
+    "FENCED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "NOT_DUE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "NOT_READY": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "BLOCKED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "RUN_NOT_ENDED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "RUN_SUCCEEDED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "RUN_LAPSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "WORKER_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Worker")),
+    "WORKER_SILENT": Answer(code_pb2.UNAVAILABLE, _nothing),
+    "QUEUE_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Queue")),
+    "CALENDAR_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Calendar")),
+    "CALENDAR_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Calendar")),
+    "CALENDAR_IN_USE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "WIDE_CHANGE_IN_PROGRESS": Answer(code_pb2.ABORTED, _retry_after(OVERLOAD_RETRY_MS)),
+    "DEADLINE_PASSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     # What the nodes say.
-    "MEMBER_NOT_FOUND": Answer(_Code.NOT_FOUND, _resource("Member")),
-    "CHANGE_IN_PROGRESS": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "TARGET_NOT_CAUGHT_UP": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "TARGET_NOT_FIT": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "TARGET_NOT_REACHABLE": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "NO_TARGET": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "NOT_TAKEN_OVER": Answer(_Code.FAILED_PRECONDITION, _nothing),
-    "BACKUP_FAILED": Answer(_Code.FAILED_PRECONDITION, _nothing),
+    "MEMBER_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Member")),
+    "CHANGE_IN_PROGRESS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TARGET_NOT_CAUGHT_UP": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TARGET_NOT_FIT": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TARGET_NOT_REACHABLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "NO_TARGET": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "NOT_TAKEN_OVER": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "BACKUP_FAILED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
 }
 
 
@@ -233,7 +228,7 @@ def to_status(refusal: RequestError) -> status_pb2.Status:
     answer = ANSWERS[refusal.reason]
     info = error_details_pb2.ErrorInfo(reason=refusal.reason, domain=DOMAIN)
     info.metadata.update(refusal.detail)
-    status = status_pb2.Status(code=answer.code.value[0], message=_one_line(refusal.message))
+    status = status_pb2.Status(code=answer.code, message=_one_line(refusal.message))
     for detail in (info, *answer.details(refusal)):
         status.details.add().Pack(detail)
     return status
@@ -243,21 +238,3 @@ def _one_line(message: str) -> str:
     """A message as it may be shown: what callers send may stand in it."""
     message = printable(message)
     return message if len(message) <= MESSAGE_MAX else message[: MESSAGE_MAX - 3] + "..."
-
-
-async def abort(
-    context: Any, refusal: RequestError, *, trailing: Iterable[tuple[str, str | bytes]] = ()
-) -> NoReturn:
-    """Ends a call with a refusal.
-
-    Args:
-        context: servicer context of the call.
-        trailing: further trailing metadata.
-    """
-    status = to_status(refusal)
-    await context.abort(
-        ANSWERS[refusal.reason].code,
-        status.message,
-        (*trailing, (DETAILS_KEY, status.SerializeToString())),
-    )
-    raise AssertionError("abort returns only by raising")

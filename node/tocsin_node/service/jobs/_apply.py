@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
-from tocsin_node.api._forward import MESSAGE_BYTES_MAX
 from tocsin_node.config import Config
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
@@ -30,6 +29,7 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.service import status
 from tocsin_node.service.base import all_answers, settled
+from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
 
 JOBS_MAX = 1_000  # of one call

@@ -6,8 +6,6 @@ through.
 
 from __future__ import annotations
 
-from typing import Any
-
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
@@ -20,6 +18,7 @@ from tocsin_node.planning.backfill import candidates
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.base import Known, ServiceBase
+from tocsin_node.service.context import CallContext
 
 AT_ONCE_DEFAULT = 10
 TOTAL_MAX = 100_000  # occurrences of one backfill
@@ -32,7 +31,7 @@ class Backfills(ServiceBase):
     _slices: Slices
 
     async def BackfillJob(  # noqa: N802
-        self, request: job_pb2.BackfillJobRequest, context: Any
+        self, request: job_pb2.BackfillJobRequest, context: CallContext
     ) -> job_pb2.BackfillJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
@@ -49,7 +48,15 @@ class Backfills(ServiceBase):
             allowed = f"1 to {rules.AT_ONCE_MAX}"
             faults.expected("max_concurrent_runs", request.max_concurrent_runs, allowed)
         key = self._key(
-            "BackfillJob", request.request_id, faults, name, from_ms, to_ms, at_once, request.again
+            context,
+            "BackfillJob",
+            request.request_id,
+            faults,
+            name,
+            from_ms,
+            to_ms,
+            at_once,
+            request.again,
         )
         faults.refuse_if_any()
         await self._fresh(False, context)
@@ -71,7 +78,7 @@ class Backfills(ServiceBase):
         return job_pb2.BackfillJobResponse(backfill=self._told(change))
 
     async def _begin(
-        self, key: RequestKey, uid: int, order: Order, total: int, context: Any
+        self, key: RequestKey, uid: int, order: Order, total: int, context: CallContext
     ) -> int:
         """Id of the backfill, also if this very request has begun it before."""
 
@@ -93,7 +100,7 @@ class Backfills(ServiceBase):
         return index
 
     async def GetBackfill(  # noqa: N802
-        self, request: job_pb2.GetBackfillRequest, context: Any
+        self, request: job_pb2.GetBackfillRequest, context: CallContext
     ) -> job_pb2.GetBackfillResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
@@ -102,11 +109,11 @@ class Backfills(ServiceBase):
         return job_pb2.GetBackfillResponse(backfill=self._newest(name))
 
     async def CancelBackfill(  # noqa: N802
-        self, request: job_pb2.CancelBackfillRequest, context: Any
+        self, request: job_pb2.CancelBackfillRequest, context: CallContext
     ) -> job_pb2.CancelBackfillResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
-        key = self._key("CancelBackfill", request.request_id, faults, name)
+        key = self._key(context, "CancelBackfill", request.request_id, faults, name)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:

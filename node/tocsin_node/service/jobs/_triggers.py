@@ -15,7 +15,6 @@ from typing import Any
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
-from tocsin_node.api._forward import timeout_s
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
 from tocsin_node.core.model import Run, idempotency_key
@@ -23,6 +22,7 @@ from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.service import _convert, status
 from tocsin_node.service.base import ServiceBase, all_answers
+from tocsin_node.service.context import CallContext
 
 TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
@@ -55,7 +55,7 @@ class Triggers(ServiceBase):
             stream.cancel()
 
     async def TriggerJob(  # noqa: N802
-        self, request: job_pb2.TriggerJobRequest, context: Any
+        self, request: job_pb2.TriggerJobRequest, context: CallContext
     ) -> job_pb2.TriggerJobResponse:
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
@@ -63,7 +63,7 @@ class Triggers(ServiceBase):
         return job_pb2.TriggerJobResponse(run=_convert.run(self._replica.state, made))
 
     async def TriggerJobs(  # noqa: N802
-        self, request: job_pb2.TriggerJobsRequest, context: Any
+        self, request: job_pb2.TriggerJobsRequest, context: CallContext
     ) -> job_pb2.TriggerJobsResponse:
         faults = Violations()
         admission.request_id(request.request_id, faults)
@@ -94,7 +94,7 @@ class Triggers(ServiceBase):
         triggers: Sequence[Trigger],
         request_ids: Sequence[str],
         fields: Sequence[str],
-        context: Any,
+        context: CallContext,
     ) -> job_pb2.TriggerJobsResponse:
         """As `_trigger`, told at once: a moment later a run may be gone."""
         response = job_pb2.TriggerJobsResponse()
@@ -102,7 +102,7 @@ class Triggers(ServiceBase):
         return response
 
     async def StreamTriggers(  # noqa: N802
-        self, request_iterator: AsyncIterable[job_pb2.StreamTriggersRequest], context: Any
+        self, request_iterator: AsyncIterable[job_pb2.StreamTriggersRequest], context: CallContext
     ) -> None:
         self._check_room()
         stream = asyncio.current_task()
@@ -134,7 +134,7 @@ class Triggers(ServiceBase):
     async def _take(
         self,
         requests: AsyncIterable[job_pb2.StreamTriggersRequest],
-        context: Any,
+        context: CallContext,
         answers: set[asyncio.Task[None]],
     ) -> None:
         """Has each message of a stream answered, a few at a time, until there are no more."""
@@ -153,7 +153,7 @@ class Triggers(ServiceBase):
             await asyncio.wait(answers)
 
     async def _answer(
-        self, request: job_pb2.StreamTriggersRequest, context: Any, turn: asyncio.Lock
+        self, request: job_pb2.StreamTriggersRequest, context: CallContext, turn: asyncio.Lock
     ) -> None:
         """Makes the runs of one message of a stream, and says what became of each."""
         triggers = request.triggers
@@ -174,7 +174,7 @@ class Triggers(ServiceBase):
         triggers: Sequence[Trigger],
         request_ids: Sequence[str],
         fields: Sequence[str],
-        context: Any,
+        context: CallContext,
     ) -> list[Run | RequestError]:
         """Makes a run for each trigger, or says why there is none.
 
@@ -188,7 +188,7 @@ class Triggers(ServiceBase):
         open_: dict[int, commands.TriggerJob] = {}
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
-                open_[at] = self._command_of(trigger, request_id, fields[at])
+                open_[at] = self._command_of(trigger, request_id, fields[at], context)
             except RequestError as refusal:
                 made[at] = refusal
             if at % LOOK_EVERY == LOOK_EVERY - 1:
@@ -203,13 +203,15 @@ class Triggers(ServiceBase):
                     made[at] = status.of_rejected(rejected)
                     del open_[at]
         results = await self._proposer.execute_many(
-            list(open_.values()), timeout=timeout_s(context)
+            list(open_.values()), timeout=context.timeout_s()
         )
         for (at, command), result in zip(open_.items(), results, strict=True):
             made[at] = self._made(command, result)
         return [each for each in made if each is not None]
 
-    def _command_of(self, trigger: Trigger, request_id: str, field: str) -> commands.TriggerJob:
+    def _command_of(
+        self, trigger: Trigger, request_id: str, field: str, context: CallContext
+    ) -> commands.TriggerJob:
         faults = Violations()
         name = admission.job_name(trigger.name, f"{field}name", faults)
         payload = None
@@ -220,7 +222,7 @@ class Triggers(ServiceBase):
                 faults,
                 bytes_max=self._replica.config.limits.payload_bytes,
             )
-        key = self._key("TriggerJob", request_id, faults, name, payload)
+        key = self._key(context, "TriggerJob", request_id, faults, name, payload)
         faults.refuse_if_any()
         return commands.TriggerJob(key, name, payload)
 

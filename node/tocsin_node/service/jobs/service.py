@@ -13,14 +13,13 @@ import dataclasses
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from heapq import nsmallest
-from typing import Any, cast
+from typing import cast
 
 from msgspec.structs import replace
 
-from tocsin.v1 import job_pb2, job_pb2_grpc
+from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
-from tocsin_node.api._forward import request_time_ms, timeout_s
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.model import Job, JobSpec, Run, Schedule, ScheduleKind, utc_name
@@ -47,6 +46,7 @@ from tocsin_node.service._pages import (
     encode_token,
 )
 from tocsin_node.service.base import REPLANS_MAX, Known
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._creating import Shapes, Wanted
@@ -61,9 +61,7 @@ RANGES_DEFAULT = 1_000
 RANGES_MAX = 10_000
 
 
-class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for StreamTriggers
-    Backfills, Triggers, job_pb2_grpc.JobServiceServicer
-):
+class JobService(Backfills, Triggers):
     """Serves from the replica of this node; which calls reach it, the edge decides."""
 
     def __init__(
@@ -111,12 +109,12 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
     # -- changes -------------------------------------------------------------------------------
 
     async def CreateJob(  # noqa: N802
-        self, request: job_pb2.CreateJobRequest, context: Any
+        self, request: job_pb2.CreateJobRequest, context: CallContext
     ) -> job_pb2.CreateJobResponse:
         faults = Violations()
         name = admission.job_name(request.job.name, "job.name", faults)
         spec = admission.job_spec(request.job, faults, self._replica.config)
-        key = self._key("CreateJob", request.request_id, faults, name, spec)
+        key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
@@ -131,19 +129,26 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
             return self._create(key, name, spec)
 
         if not request.validate_only:
-            await self._zones.know([spec], timeout=timeout_s(context))
+            await self._zones.know([spec], timeout=context.timeout_s())
         job = await self._change(decide, context)
         return job_pb2.CreateJobResponse(job=self._shown(job, name))
 
     async def UpdateJob(  # noqa: N802
-        self, request: job_pb2.UpdateJobRequest, context: Any
+        self, request: job_pb2.UpdateJobRequest, context: CallContext
     ) -> job_pb2.UpdateJobResponse:
         faults = Violations()
         name = admission.job_name(request.job.name, "job.name", faults)
         spec = admission.job_spec(request.job, faults, self._replica.config)
         etag = admission.etag(request.job.etag, "job.etag", faults)
         key = self._key(
-            "UpdateJob", request.request_id, faults, name, spec, etag, request.allow_missing
+            context,
+            "UpdateJob",
+            request.request_id,
+            faults,
+            name,
+            spec,
+            etag,
+            request.allow_missing,
         )
         faults.refuse_if_any()
 
@@ -177,7 +182,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
             return self._update(key, job, spec)
 
         if not request.validate_only:
-            await self._zones.know([spec], timeout=timeout_s(context))
+            await self._zones.know([spec], timeout=context.timeout_s())
         changed = await self._change(decide, context, name=name)
         if isinstance(changed, job_pb2.UpdateJobResponse):
             return changed
@@ -185,7 +190,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return self._updated(job, created=job.uid == job.version, changed=True)
 
     async def ApplyJobs(  # noqa: N802
-        self, request: job_pb2.ApplyJobsRequest, context: Any
+        self, request: job_pb2.ApplyJobsRequest, context: CallContext
     ) -> job_pb2.ApplyJobsResponse:
         faults = Violations()
         admission.request_id(request.request_id, faults)
@@ -203,15 +208,15 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
             if number % _apply.LOOK_EVERY == _apply.LOOK_EVERY - 1:
                 await asyncio.sleep(0)
         shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
-        await self._zones.know(shapes.values(), timeout=timeout_s(context))
+        await self._zones.know(shapes.values(), timeout=context.timeout_s())
         for one in wanted if self._replica.state.wide_active else ():
             if isinstance(one, Wanted):
                 await self._reach(one.name, context)
         applying = _apply.Applying(
             self._replica,
             request.request_id,
-            sent_ms=min(request_time_ms(), self._replica.clock.now_ms()),
-            timeout_s=timeout_s(context),
+            sent_ms=min(context.request_time_ms, self._replica.clock.now_ms()),
+            timeout_s=context.timeout_s(),
         )
         outcomes = await applying.apply(
             wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
@@ -250,13 +255,13 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return None if _asks_for(job.spec, spec) else self._update(_apply.NO_REQUEST, job, spec)
 
     async def DeleteJob(  # noqa: N802
-        self, request: job_pb2.DeleteJobRequest, context: Any
+        self, request: job_pb2.DeleteJobRequest, context: CallContext
     ) -> job_pb2.DeleteJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
         etag = admission.etag(request.etag, "etag", faults)
         key = self._key(
-            "DeleteJob", request.request_id, faults, name, etag, request.cancel_active_runs
+            context, "DeleteJob", request.request_id, faults, name, etag, request.cancel_active_runs
         )
         faults.refuse_if_any()
         await self._change(
@@ -265,12 +270,12 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return job_pb2.DeleteJobResponse()
 
     async def PauseJob(  # noqa: N802
-        self, request: job_pb2.PauseJobRequest, context: Any
+        self, request: job_pb2.PauseJobRequest, context: CallContext
     ) -> job_pb2.PauseJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
         note = admission.note(request.note, "note", faults)
-        key = self._key("PauseJob", request.request_id, faults, name, note)
+        key = self._key(context, "PauseJob", request.request_id, faults, name, note)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
@@ -294,11 +299,11 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return job_pb2.PauseJobResponse(job=self._shown(job, name))
 
     async def ResumeJob(  # noqa: N802
-        self, request: job_pb2.ResumeJobRequest, context: Any
+        self, request: job_pb2.ResumeJobRequest, context: CallContext
     ) -> job_pb2.ResumeJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
-        key = self._key("ResumeJob", request.request_id, faults, name)
+        key = self._key(context, "ResumeJob", request.request_id, faults, name)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
@@ -418,7 +423,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
     # -- reads ---------------------------------------------------------------------------------
 
     async def GetJob(  # noqa: N802
-        self, request: job_pb2.GetJobRequest, context: Any
+        self, request: job_pb2.GetJobRequest, context: CallContext
     ) -> job_pb2.GetJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
@@ -440,7 +445,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return "" if oldest is None else self._waits_for(state.runs[oldest])
 
     async def ListJobs(  # noqa: N802
-        self, request: job_pb2.ListJobsRequest, context: Any
+        self, request: job_pb2.ListJobsRequest, context: CallContext
     ) -> job_pb2.ListJobsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False)
@@ -482,7 +487,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
                 yield name
 
     async def PreviewFireTimes(  # noqa: N802
-        self, request: job_pb2.PreviewFireTimesRequest, context: Any
+        self, request: job_pb2.PreviewFireTimesRequest, context: CallContext
     ) -> job_pb2.PreviewFireTimesResponse:
         faults = Violations()
         tried = admission.schedules(request.schedules, "schedules", faults)
@@ -566,7 +571,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return [by_time[time_ms] for time_ms in sorted(by_time)[:count]]
 
     async def ListOccurrences(  # noqa: N802
-        self, request: job_pb2.ListOccurrencesRequest, context: Any
+        self, request: job_pb2.ListOccurrencesRequest, context: CallContext
     ) -> job_pb2.ListOccurrencesResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
@@ -608,7 +613,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
         return response
 
     async def AuditJobs(  # noqa: N802
-        self, request: job_pb2.AuditJobsRequest, context: Any
+        self, request: job_pb2.AuditJobsRequest, context: CallContext
     ) -> job_pb2.AuditJobsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
@@ -651,7 +656,7 @@ class JobService(  # type: ignore[misc]  # grpc.aio also takes a writer for Stre
             yield name
 
     async def ExplainOccurrence(  # noqa: N802
-        self, request: job_pb2.ExplainOccurrenceRequest, context: Any
+        self, request: job_pb2.ExplainOccurrenceRequest, context: CallContext
     ) -> job_pb2.ExplainOccurrenceResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import AsyncIterable, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from tocsin.v1 import worker_pb2, worker_pb2_grpc
+from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core.command import Release
@@ -33,6 +33,7 @@ from tocsin_node.raft.errors import OperationTooLarge, RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
 from tocsin_node.service.workers._drains import (
@@ -80,7 +81,7 @@ log = logging.getLogger(__name__)
 _Frame = worker_pb2.SessionResponse
 
 
-class WorkerService(worker_pb2_grpc.WorkerServiceServicer):
+class WorkerService:
     """The worker sessions of one replica."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, leases: Leases) -> None:
@@ -89,8 +90,8 @@ class WorkerService(worker_pb2_grpc.WorkerServiceServicer):
         self.leases = leases
         self._streams = 0
 
-    async def Session(  # type: ignore[override]  # noqa: N802  # grpc.aio also takes a writer
-        self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: Any
+    async def Session(  # noqa: N802
+        self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
     ) -> None:
         if not self.leads():
             await context.write(self.redirect())
@@ -104,7 +105,7 @@ class WorkerService(worker_pb2_grpc.WorkerServiceServicer):
             self._streams -= 1
 
     async def ListWorkers(  # noqa: N802
-        self, request: worker_pb2.ListWorkersRequest, context: Any
+        self, request: worker_pb2.ListWorkersRequest, context: CallContext
     ) -> worker_pb2.ListWorkersResponse:
         faults = Violations()
         most = admission.PAGE_SIZE_MAX
@@ -136,7 +137,7 @@ class WorkerService(worker_pb2_grpc.WorkerServiceServicer):
         return response
 
     async def DrainWorker(  # noqa: N802
-        self, request: worker_pb2.DrainWorkerRequest, context: Any
+        self, request: worker_pb2.DrainWorkerRequest, context: CallContext
     ) -> worker_pb2.DrainWorkerResponse:
         faults = Violations()
         _check_name(faults, "worker_id", request.worker_id)
@@ -193,7 +194,7 @@ class _Stream:
         self,
         service: WorkerService,
         requests: AsyncIterable[worker_pb2.SessionRequest],
-        context: Any,
+        context: CallContext,
     ) -> None:
         self._service = service
         self._requests = requests

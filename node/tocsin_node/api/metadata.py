@@ -1,0 +1,43 @@
+"""The gRPC metadata keys, and their conversion to and from a `CallContext`."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from tocsin_node.service.context import CallContext
+
+FORWARDED_KEY = "tocsin-forwarded"  # id of the node that forwarded
+CLUSTER_ID_KEY = "tocsin-cluster-id"  # of the cluster that the caller means, if it knows
+REQUEST_TIME_KEY = "tocsin-request-time"  # when the caller first sent a request, UTC milliseconds
+LEADER_ID_KEY = "tocsin-leader-id"
+LEADER_ADDRESS_KEY = "tocsin-leader-address"
+DETAILS_KEY = "grpc-status-details-bin"
+
+Metadata = tuple[tuple[str, str | bytes], ...]
+
+_REQUEST_TIME = re.compile(r"[0-9]{1,15}")
+
+
+def call_context(call: Any, *, streaming: bool) -> CallContext:
+    """Builds the context from a gRPC servicer context.
+
+    The request time is ignored if it is malformed, and on streams, which carry many requests.
+    """
+    context = CallContext(call.time_remaining, call.write)
+    for key, value in call.invocation_metadata() or ():
+        if key == CLUSTER_ID_KEY:
+            context.cluster_id = value
+        elif key == FORWARDED_KEY:
+            context.forwarded = True
+        elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
+            context.request_time_ms = int(value)
+    return context
+
+
+def forwarded_metadata(context: CallContext, node_id: str) -> Metadata:
+    """The metadata with which a node forwards a call to the leader."""
+    metadata: Metadata = ((FORWARDED_KEY, node_id),)
+    if context.request_time_ms:
+        metadata += ((REQUEST_TIME_KEY, str(context.request_time_ms)),)
+    return metadata

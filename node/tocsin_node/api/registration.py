@@ -1,0 +1,34 @@
+"""Registers the services with a gRPC server."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+
+from tocsin.v1 import (
+    calendar_pb2_grpc,
+    cluster_pb2_grpc,
+    fence_pb2_grpc,
+    job_pb2_grpc,
+    queue_pb2_grpc,
+    run_pb2_grpc,
+    worker_pb2_grpc,
+)
+from tocsin_node.service.services import Services
+
+
+def register_services(services: Services, server: grpc.aio.Server) -> None:
+    """The server must use `RoutingInterceptor`, which gives each handler its `CallContext`."""
+    registrations: tuple[tuple[Callable[[Any, grpc.aio.Server], None], object], ...] = (
+        (job_pb2_grpc.add_JobServiceServicer_to_server, services.jobs),
+        (run_pb2_grpc.add_RunServiceServicer_to_server, services.runs),
+        (worker_pb2_grpc.add_WorkerServiceServicer_to_server, services.workers),
+        (queue_pb2_grpc.add_QueueServiceServicer_to_server, services.queues),
+        (fence_pb2_grpc.add_FenceServiceServicer_to_server, services.fences),
+        (calendar_pb2_grpc.add_CalendarServiceServicer_to_server, services.calendars),
+        (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
+    )
+    for add, service in registrations:
+        add(service, server)

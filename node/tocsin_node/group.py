@@ -1,0 +1,150 @@
+"""One node's part of a Raft group: the replica, the Raft engine and the leader loops."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from tocsin_node.certs import CertificateError, TlsFiles, ensure, node_files
+from tocsin_node.clock import Clock, ClusterClock, HostClock
+from tocsin_node.config import Config
+from tocsin_node.core.command import SCHEMA
+from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.backfills import Backfills
+from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.clock_keeper import ClockKeeper
+from tocsin_node.leader.deadlines import Deadlines
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.job_cleaner import JobCleaner
+from tocsin_node.leader.leadership import Leadership
+from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.ticker import Ticker
+from tocsin_node.leader.upgrade import Upgrade
+from tocsin_node.leader.watchdog import Watchdog
+from tocsin_node.leader.zones import ZoneKeeper
+from tocsin_node.metrics import Load
+from tocsin_node.raft.engine import (
+    Engine,
+    RaftOptions,
+    StartRefused,
+)
+from tocsin_node.replica import Replica
+from tocsin_node.schedule import ZoneDatabase
+
+
+class RaftGroup:
+    """Builds and connects the parts. The server starts and stops them; see it for the arguments."""
+
+    def __init__(
+        self,
+        config: Config,
+        node_id: str,
+        *,
+        on_fatal: Callable[[BaseException], None],
+        on_serving: Callable[[bool], Awaitable[None]],
+        clock: Clock | ClusterClock | None = None,
+        rejoin: bool = False,
+        make_engine: Callable[[Replica], Engine] | None = None,
+        zones: ZoneDatabase | None = None,
+    ) -> None:
+        if not isinstance(clock, ClusterClock):
+            clock = ClusterClock(
+                clock or HostClock(),
+                node_id=node_id,
+                members=len(config.nodes),
+                max_skew_ms=config.raft.max_clock_skew_ms,
+            )
+        self.replica = Replica(config, clock)
+        self.fitness = NodeFitness(self.replica, node_id, zones=zones)
+        self.zones = ZoneKeeper(self.replica, self.fitness.zones)
+        if make_engine is not None:
+            self.engine = make_engine(self.replica)
+        else:
+            self.engine = _engine(self.replica, self.fitness, node_id, on_fatal, rejoin=rejoin)
+        self.replica.attach(self.engine)
+        self.leases = Leases(self.replica)
+        self.dispatcher = Dispatcher(self.replica, self.leases)
+        self.leadership = Leadership(
+            self.replica,
+            fitness=self.fitness,
+            loops=(
+                ClockKeeper(self.replica, self.fitness),
+                self.leases,
+                self.dispatcher,
+                Deadlines(self.replica),
+                Ticker(
+                    self.replica,
+                    proposer=self.dispatcher,
+                    may_plan_zones=lambda: self.fitness.may_plan_zones,
+                ),
+                Watchdog(self.replica),
+                Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+                JobCleaner(self.replica),
+                Backfills(self.replica),
+                Upgrade(self.replica),
+                self.zones,
+            ),
+            on_serving=on_serving,
+            on_fatal=on_fatal,
+        )
+
+    def load(self) -> Load:
+        """Worker capacity and backlog, for metrics."""
+        workers = self.dispatcher.workers()
+        return Load(
+            workers=len(workers),
+            slots=sum(worker.slots for worker in workers),
+            busy=sum(worker.busy for worker in workers),
+            oldest_due_time_ms=self.dispatcher.oldest_due_time_ms(),
+        )
+
+
+def _engine(
+    replica: Replica,
+    fitness: NodeFitness,
+    node_id: str,
+    on_fatal: Callable[[BaseException], None],
+    *,
+    rejoin: bool,
+) -> Engine:
+    config = replica.config
+    return Engine(
+        node_id=node_id,
+        peers=config.raft_addresses(),
+        data_dir=config.node_data_dir(node_id),
+        cluster_id=config.cluster_id,
+        apply=replica.apply,
+        stamp=replica.clock.now_ms,
+        options=_raft_options(config),
+        on_fatal=on_fatal,
+        tls=_tls_files(config, node_id),
+        clock=fitness,
+        snapshot=replica,
+        first_index=config.raft.first_index,
+        schema=SCHEMA,
+        rejoin=rejoin,
+    )
+
+
+def _raft_options(config: Config) -> RaftOptions:
+    shortest_ms = config.raft.election_timeout_ms[0]
+    return RaftOptions(
+        election_timeout_ms=config.raft.election_timeout_ms,
+        heartbeat_interval_ms=config.raft.heartbeat_interval_ms,
+        # A leader that is cut off gives up about when the others elect another one.
+        cut_off_timeout_ms=shortest_ms + shortest_ms // 5,
+        segment_bytes=config.raft.segment_bytes,
+        snapshot_every_bytes=config.raft.snapshot_every_bytes,
+        disk_reserve_bytes=config.raft.disk_reserve_bytes,
+        max_batch_ops=config.raft.batch_operations,
+        max_batch_bytes=config.raft.batch_bytes,
+    )
+
+
+def _tls_files(config: Config, node_id: str) -> TlsFiles:
+    """The node's certificate; on one machine, where all nodes share a folder, made at the start."""
+    if config.raft.certs is not None:
+        return node_files(config.certs_dir, node_id)
+    try:
+        return ensure(config.certs_dir, config.cluster_id, config.node_ids)[node_id]
+    except CertificateError as error:
+        raise StartRefused(str(error)) from error

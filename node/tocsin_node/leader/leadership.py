@@ -1,0 +1,225 @@
+"""Starts and stops the leader loops as elections are won and lost.
+
+A new leader commits a BeginTerm, then starts its loops, and only then serves requests as leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+from typing import Protocol, runtime_checkable
+
+from tocsin_node.core.command import BeginIncarnation, BeginTerm
+from tocsin_node.core.model import Limits
+from tocsin_node.fitness import NodeFitness
+from tocsin_node.raft.engine import (
+    EngineStopped,
+    LeaderEvent,
+    NotLeader,
+    RaftError,
+    Role,
+)
+from tocsin_node.replica import Replica
+
+BEGIN_RETRY_S = 0.1
+# How long a new leader that has no base for cluster time waits for others' clocks.
+BASE_PATIENCE_MS = 3_000
+BASE_LOOK_S = 0.02
+
+log = logging.getLogger(__name__)
+
+
+class LeaderLoop(Protocol):
+    """What runs on the leader only."""
+
+    def start(self, term: int) -> None: ...
+
+    async def stop(self) -> None: ...
+
+
+@runtime_checkable
+class FollowsClock(Protocol):
+    """A leader loop that sleeps towards instants of cluster time."""
+
+    def look(self) -> None: ...
+
+
+class Leadership:
+    """Follows elections: one term's loops are stopped before the next one's start.
+
+    Implements `LeaderStatus` of service/routing.py.
+
+    Args:
+        on_serving: called with whether this node serves as leader, whenever that may have changed.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        fitness: NodeFitness,
+        loops: tuple[LeaderLoop, ...],
+        on_serving: Callable[[bool], Awaitable[None]],
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        self._replica = replica
+        self._fitness = fitness
+        self._loops = loops
+        self._on_serving = on_serving
+        self._on_fatal = on_fatal
+        self._elected_term: int | None = None
+        self._running_term: int | None = None  # of the loops
+        self._begun: list[LeaderLoop] = []  # those that were started, in order
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        # From the beginning: an election may be over before the API answers.
+        replica.engine.subscribe(self._on_event)
+
+    @property
+    def node_id(self) -> str:
+        return self._replica.engine.node_id
+
+    @property
+    def serves(self) -> bool:
+        engine = self._replica.engine
+        return self._running_term == engine.term and engine.is_serving
+
+    @property
+    def leads(self) -> bool:
+        return self._replica.engine.role is Role.LEADER
+
+    @property
+    def leader_id(self) -> str | None:
+        """The leader that this node knows and is connected to, or itself while it leads.
+
+        A node that has lost its leader's connection names none: it could only send callers to
+        where it cannot go itself, and if that node is dead, another one will be elected soon.
+        """
+        engine = self._replica.engine
+        leader_id = engine.leader_id
+        if leader_id == self.node_id:
+            return leader_id if self.leads else None
+        reachable = any(peer.id == leader_id and peer.reachable for peer in engine.peer_status())
+        return leader_id if reachable else None
+
+    @property
+    def term(self) -> int:
+        return self._replica.engine.term
+
+    def start(self) -> None:
+        self._task = asyncio.ensure_future(self._follow())
+
+    async def stop(self) -> None:
+        """Ends the loops for good."""
+        task, self._task = self._task, None
+        if task is None:
+            return
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        await self._end_loops()
+
+    def look(self) -> None:
+        """Has the loops look at the clock, which was set: no timer of theirs says so."""
+        for loop in self._loops:
+            if isinstance(loop, FollowsClock):
+                loop.look()
+
+    def _on_event(self, event: LeaderEvent) -> None:
+        if event.kind == "elected":
+            self._elected_term = event.term
+            # At once: loops of an older term that have not ended yet must find no other time.
+            self._replica.clock.lead()
+        elif event.kind == "deposed":
+            self._elected_term = None
+            self._replica.clock.follow()
+        self._changed.set()
+
+    async def _follow(self) -> None:
+        try:
+            while True:
+                await self._on_serving(self.serves)
+                await self._changed.wait()
+                self._changed.clear()
+                if self._running_term not in (None, self._elected_term):
+                    await self._on_serving(False)
+                    await self._end_loops()
+                if self._elected_term is not None and self._running_term is None:
+                    await self._begin(self._elected_term)
+        except Exception as error:
+            self._on_fatal(error)
+
+    async def _begin(self, term: int) -> None:
+        """Writes the term's first command, then starts the loops, unless deposed meanwhile."""
+        await self._find_time(term)
+        while self._elected_term == term:
+            try:
+                # In one entry: nothing of an older incarnation survives into the new term.
+                await self._replica.execute_many(
+                    [*self._begin_incarnation(), self._begin_term(term)], reserved=True
+                )
+                break
+            except (NotLeader, EngineStopped):
+                return
+            except RaftError as error:
+                # Its outcome is open, and it does no harm twice.
+                log.warning("term %d could not begin: %s; trying again", term, error)
+                await asyncio.sleep(BEGIN_RETRY_S)
+        if self._elected_term != term:
+            return
+        for loop in self._loops:
+            self._begun.append(loop)
+            loop.start(term)
+            # What one loop takes at its start must not add up with the others': heartbeats of the
+            # Raft layer are due all the time.
+            await asyncio.sleep(0)
+        if self._elected_term != term:
+            await self._end_loops()
+            return
+        self._running_term = term
+        log.info("node %s serves as leader of term %d", self.node_id, term)
+
+    async def _find_time(self, term: int) -> None:
+        """Gives cluster time a base; without one the term begins all the same, but nothing fires.
+
+        A leader that follows another one has it at once. After a start of the whole cluster the
+        others' clocks have to be measured first, which takes some round trips.
+        """
+        clock = self._replica.clock
+        until_ms = clock.elapsed_ms() + BASE_PATIENCE_MS
+        while not clock.is_known and clock.elapsed_ms() < until_ms and self._elected_term == term:
+            await asyncio.sleep(BASE_LOOK_S)
+            clock.now_ms()
+
+    async def _end_loops(self) -> None:
+        term, self._running_term = self._running_term, None
+        while self._begun:
+            await self._begun.pop().stop()
+        if term is not None:
+            log.info("node %s no longer serves as leader of term %d", self.node_id, term)
+
+    def _begin_incarnation(self) -> list[BeginIncarnation]:
+        """Names a new cluster, or one that was restored from a backup."""
+        before, restored = self._replica.state.incarnation, self._replica.engine.cluster_incarnation
+        if restored and restored != before:
+            return [BeginIncarnation(before, restored, True)]
+        return [] if before else [BeginIncarnation("", secrets.token_hex(16), False)]
+
+    def _begin_term(self, term: int) -> BeginTerm:
+        config = self._replica.config
+        return BeginTerm(
+            term=term,
+            node_id=self.node_id,
+            limits=Limits(
+                jobs=config.limits.jobs,
+                jobs_per_namespace=config.limits.jobs_per_namespace,
+                pending_runs=config.limits.pending_runs,
+                runs_per_job=config.limits.runs_per_job,
+                finished_runs=config.limits.finished_runs,
+                fences=config.limits.fences,
+                run_retention_ms=config.limits.run_retention_ms,
+            ),
+            clock_source=self._replica.clock.source,
+            tzdata=self._fitness.tzdata,
+        )

@@ -1,0 +1,170 @@
+"""Decides whether this node serves a call, forwards it to the leader, or rejects it.
+
+Every call and stream passes `Router.admit` before its request is decoded. A unary call then passes
+`Router.route`:
+
+    the request is local, or this node is the serving leader --> the handler
+    this node is elected but not serving yet ------------------> LEADER_NOT_READY
+    no leader is known ----------------------------------------> NO_LEADER
+    the call was already forwarded ----------------------------> NOT_LEADER
+    otherwise -------------------------------------------------> the leader's response, unchanged
+
+Streams are never forwarded. `LeaderStatus` is only a hint: Raft rejects a deposed leader's work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Protocol
+
+from google.protobuf.message import Message
+
+from tocsin_node.admission import RequestError, shown
+from tocsin_node.raft.errors import NotLeader
+from tocsin_node.service import status
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.methods import Effect, Method
+
+UnaryHandler = Callable[[Any, CallContext], Awaitable[Message]]
+# Sends a request to an API address and returns the serialized response.
+Forward = Callable[[str, Method, Message, CallContext], Awaitable[bytes]]
+
+
+class LeaderUnreachable(Exception):
+    """The forwarder could not connect, so the request was not sent."""
+
+
+class ConnectionLost(Exception):
+    """The forwarder lost its connection after the request may have been sent."""
+
+
+class LeaderStatus(Protocol):
+    """What a node believes about leadership."""
+
+    @property
+    def node_id(self) -> str: ...
+
+    @property
+    def serves(self) -> bool:
+        """It leads, has committed in its own term, and its leader loops run."""
+
+    @property
+    def leads(self) -> bool:
+        """It leads, whether or not it serves yet."""
+
+    @property
+    def leader_id(self) -> str | None:
+        """The leader that it knows; itself only while it leads."""
+
+    @property
+    def term(self) -> int: ...
+
+
+class Router:
+    """Routes the calls that one node receives.
+
+    Args:
+        addresses: API addresses by node id.
+        cluster_id: this node's cluster; calls meant for another cluster are rejected.
+    """
+
+    def __init__(
+        self,
+        leadership: LeaderStatus,
+        addresses: Mapping[str, str],
+        forward: Forward,
+        *,
+        cluster_id: str = "",
+    ) -> None:
+        self._leadership = leadership
+        self._addresses = addresses
+        self._forward = forward
+        self._cluster_id = cluster_id
+
+    def admit(self, context: CallContext) -> None:
+        """Raises RequestError if the call's metadata alone is reason to reject it."""
+        if self._cluster_id and context.cluster_id not in (None, self._cluster_id):
+            raise RequestError(
+                "CLUSTER_ID_MISMATCH",
+                f"this node belongs to cluster {self._cluster_id}, not "
+                f"{shown(context.cluster_id)}; check the addresses in the cluster file",
+                detail={"cluster_id": self._cluster_id},
+            )
+
+    async def route(
+        self, method: Method, handler: UnaryHandler, request: Message, context: CallContext
+    ) -> Message | bytes:
+        """Returns the handler's response, or the leader's response still serialized."""
+        if method.is_local(request):
+            return await handler(request, context)
+        if self._leadership.serves:
+            try:
+                return await handler(request, context)
+            except NotLeader:
+                # Nothing entered the log, so whoever leads now may be asked the same.
+                if context.forwarded or self._leadership.leads or self._other_leader() is None:
+                    raise
+        if self._leadership.leads:
+            raise RequestError(
+                "LEADER_NOT_READY",
+                f"node {self._leadership.node_id} was just elected and is not ready yet; retry",
+                detail={"term": str(self._leadership.term)},
+            )
+        leader_id = self._other_leader()
+        if leader_id is None:
+            raise RequestError(
+                "NO_LEADER",
+                f"node {self._leadership.node_id} has no leader: an election is in progress, or "
+                "fewer than a majority of the nodes can reach each other",
+                detail={"term": str(self._leadership.term)},
+            )
+        if context.forwarded:
+            raise NotLeader(leader_id, self._leadership.term)
+        try:
+            return await self._forward(self._addresses[leader_id], method, request, context)
+        except LeaderUnreachable as error:
+            raise RequestError(
+                "NO_LEADER",
+                f"node {self._leadership.node_id} cannot reach leader {leader_id}; "
+                "nothing was sent",
+                detail={"term": str(self._leadership.term)},
+            ) from error
+        except ConnectionLost as error:
+            raise _interrupted(method, request, leader_id) from error
+
+    def leader(self) -> tuple[str, str] | None:
+        """The id and API address of the leader, if one is known."""
+        leader_id = self._leadership.leader_id
+        if leader_id is None or leader_id not in self._addresses:
+            return None
+        return leader_id, self._addresses[leader_id]
+
+    def error_for(self, error: Exception, method: Method, request: object) -> RequestError:
+        """Converts any exception from a call into the error that the caller receives."""
+        refusal = status.refusal_of(error, request_id=getattr(request, "request_id", ""))
+        if refusal is None:
+            return status.internal(error, method=method.path)
+        if refusal.reason == "NOT_LEADER":
+            leader_id = refusal.detail.get("leader_id", "")
+            address = self._addresses.get(leader_id, "")
+            detail = {**refusal.detail, "leader_address": address}
+            return RequestError(refusal.reason, refusal.message, detail=detail)
+        return refusal
+
+    def _other_leader(self) -> str | None:
+        """A leader that can be asked: known, listed, and not this node."""
+        leader_id = self._leadership.leader_id
+        if leader_id == self._leadership.node_id or leader_id not in self._addresses:
+            return None
+        return leader_id
+
+
+def _interrupted(method: Method, request: Message, leader_id: str) -> RequestError:
+    lost = f"lost the connection to leader {leader_id}"
+    if method.effect is Effect.READ:
+        return RequestError("NO_LEADER", f"{lost}; retry")
+    return RequestError(
+        "OUTCOME_UNKNOWN",
+        f"{lost}: the request may have taken effect; retry with the same request id",
+        detail={"request_id": getattr(request, "request_id", "")},
+    )

@@ -1,0 +1,50 @@
+"""Builds all services of one Raft group."""
+
+from __future__ import annotations
+
+from tocsin_node.group import RaftGroup
+from tocsin_node.service._pages import Slices
+from tocsin_node.service._tzdata import Tzdata
+from tocsin_node.service.calendars import CalendarService
+from tocsin_node.service.cluster import ClusterService
+from tocsin_node.service.fence import FenceService
+from tocsin_node.service.jobs.service import JobService
+from tocsin_node.service.queues import QueueService
+from tocsin_node.service.runs import RunService
+from tocsin_node.service.workers.service import WorkerService
+
+
+class Services:
+    """Create this before the engine starts, so that indexes are built while the state loads."""
+
+    def __init__(self, group: RaftGroup) -> None:
+        replica, dispatcher = group.replica, group.dispatcher
+        slices = Slices(replica.clock)
+        self.runs = RunService(
+            replica, slices, dispatcher, knows_leader=lambda: group.leadership.leader_id is not None
+        )
+        self.jobs = JobService(
+            replica,
+            slices,
+            group.zones,
+            proposer=dispatcher,
+            waits_for=dispatcher.explain,
+            may_plan_zones=lambda: group.fitness.may_plan_zones,
+        )
+        self.workers = WorkerService(replica, dispatcher, group.leases)
+        self.queues = QueueService(replica, slices, workers=dispatcher.workers)
+        self.fences = FenceService(replica)
+        self.calendars = CalendarService(replica, slices, group.zones)
+        self.cluster = ClusterService(
+            replica,
+            group.leadership,
+            group.fitness,
+            Tzdata(replica, group.fitness, group.zones, slices),
+            folder=replica.config.node_data_dir(group.engine.node_id),
+            worker_count=lambda: len(dispatcher.workers()),
+        )
+
+    async def close(self) -> None:
+        """Ends trigger streams and watches, which would otherwise delay shutdown."""
+        self.jobs.close()
+        await self.runs.close()
