@@ -723,6 +723,7 @@ class Member:
     clock_skew: timedelta | None = None  # its wall clock less cluster time; None: not measured
     tzdata_version: str = ""
     unfit_reasons: Sequence[str] = ()  # why it should not lead
+    replication_fault: str = ""  # why it is not storing the log; empty if no fault is known
 
 
 @dataclass(frozen=True, kw_only=True)

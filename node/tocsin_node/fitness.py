@@ -31,6 +31,10 @@ class NodeFitness:
         self._node_id = node_id
         self.zones = zones or installed_zones()  # this node's
         self._tzdata = self.zones.release if tzdata is None else tzdata
+        replica.alarms.add("clock", self._clock_alarms, leader_only=True)
+        replica.alarms.add("fitness", self._fitness_alarms)
+        replica.alarms.add("tzdata", self._zone_alarms, leader_only=True)
+        replica.alarms.add("replication", self._replication_alarms)
 
     @property
     def tzdata(self) -> str:
@@ -76,10 +80,8 @@ class NodeFitness:
     # For operators.
 
     def alarms(self, *, leads: bool) -> list[str]:
-        """What is wrong with clocks and zones as this node sees it, a sentence each."""
-        if not leads:
-            return self._member_alarms(leads=False)
-        return [*self._clock_alarms(), *self._member_alarms(leads=True), *self._zone_alarms()]
+        """All active alarms of this node."""
+        return self._replica.alarms.active(leads=leads)
 
     def _clock_alarms(self) -> list[str]:
         clock = self._replica.clock
@@ -121,7 +123,7 @@ class NodeFitness:
         """
         peers = {peer.id: peer for peer in self._replica.engine.peer_status()}
         found: list[tuple[str, str, bool]] = []
-        for node_id in self._replica.config.node_ids:
+        for node_id in self._replica.engine.members:
             peer = peers.get(node_id)
             if node_id == self._node_id or peer is None:
                 found.append((node_id, self._tzdata, True))
@@ -130,20 +132,27 @@ class NodeFitness:
                 found.append((node_id, release, peer.reachable))
         return found
 
-    def _member_alarms(self, *, leads: bool) -> list[str]:
-        replica, alarms = self._replica, []
-        own = replica.engine.fitness().reasons
-        told = {self._node_id: own}
-        if leads:
-            told |= {
+    def _fitness_alarms(self) -> list[str]:
+        engine = self._replica.engine
+        own = engine.fitness().reasons
+        reasons = {self._node_id: own}
+        if engine.is_serving:
+            reasons |= {
                 peer.id: peer.fitness.reasons
-                for peer in replica.engine.peer_status()
+                for peer in engine.peer_status()
                 if peer.fitness is not None
             }
-        alarms = [f"node {node_id}: {reason}" for node_id in told for reason in told[node_id]]
-        if leads and own and len(replica.config.nodes) > 1:
+        alarms = [f"node {node_id}: {reason}" for node_id in reasons for reason in reasons[node_id]]
+        if engine.is_serving and own and engine.members.peers:
             alarms.append(f"node {self._node_id} should not lead: {ALONE}")
         return alarms
+
+    def _replication_alarms(self) -> list[str]:
+        return [
+            f"node {peer.id} is not replicating: {peer.replication_fault}"
+            for peer in self._replica.engine.peer_status()
+            if peer.replication_fault
+        ]
 
     def _is_old(self, tzdata: str) -> bool:
         return release_order(tzdata) < release_order(self._replica.state.tzdata)

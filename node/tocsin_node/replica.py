@@ -17,6 +17,7 @@ from operator import attrgetter
 from typing import Protocol, TypeVar
 
 from tocsin_node import gc_tuning
+from tocsin_node.alarms import Alarms
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.core import machine
@@ -142,6 +143,7 @@ class Replica:
     def __init__(self, config: Config, clock: ClusterClock) -> None:
         self.config = config
         self.clock = clock
+        self.alarms = Alarms()
         self.state = State(gc_tuning.leave_out)
         self._engine: Engine | None = None
         self._listeners: list[Listener] = []

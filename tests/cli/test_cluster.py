@@ -66,9 +66,32 @@ def test_a_node_that_answers_and_is_not_linked_to_the_leader_counts_for_no_quoru
     assert result.exit_code == 8
     assert "quorum 2/3: one more failure stops the cluster" in result.stdout
     assert result.stdout.splitlines()[-1] == (
-        "ALARM: node n3: n2 has no link to it; its log says why"
+        "ALARM: node n3: not connected to leader n2; check both logs"
     )
     assert json.loads(tocsin("cluster", "status", "-o", "json").stdout)["nodesUp"] == 2
+
+
+def test_a_stuck_node_is_not_counted(tocsin: Tocsin, client: FakeClient) -> None:
+    client.statuses = {node: make_status(node, "n2") for node in ("n1", "n2", "n3")}
+    leader = client.statuses["n2"]
+    stuck = replace(leader.members[2], replication_fault="it lost entries")
+    client.statuses["n2"] = replace(leader, members=(*leader.members[:2], stuck))
+    result = tocsin("cluster", "status")
+    assert result.exit_code == 8
+    assert result.stdout.splitlines()[3].split()[:2] == ["n3", "stuck"]
+    shown = json.loads(tocsin("cluster", "status", "-o", "json").stdout)
+    assert shown["nodesUp"] == 2
+    assert [node["replicating"] for node in shown["nodes"]] == [True, True, False]
+
+
+def test_alarms_of_all_nodes_are_listed_once(tocsin: Tocsin, client: FakeClient) -> None:
+    client.statuses = {
+        node: replace(make_status(node, "n2"), alarms=alarms)
+        for node, alarms in {"n1": ("a",), "n2": (), "n3": ("a", "b")}.items()
+    }
+    result = tocsin("cluster", "status", "-o", "json")
+    assert result.exit_code == 8
+    assert json.loads(result.stdout)["alarms"] == ["a", "b"]
 
 
 def test_a_node_without_a_vote_counts_for_no_quorum(tocsin: Tocsin, client: FakeClient) -> None:

@@ -25,6 +25,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.planning import planner
 from tocsin_node.raft.engine import Engine, NotLeader
+from tocsin_node.raft.members import Members
 from tocsin_node.replica import Replica
 
 JOB = "default/job"
@@ -37,6 +38,7 @@ class Member:
     def __init__(self, cluster: Sim, node_id: str) -> None:
         self.cluster = cluster
         self.node_id = node_id
+        self.members = Members.from_addresses(node_id, dict.fromkeys(NODES, ""))
         self.host = HandClock()
         self.begin(State())
 
@@ -55,6 +57,10 @@ class Member:
         return self.replica.state
 
     # What stands in for Raft.
+
+    @property
+    def is_serving(self) -> bool:
+        return self.cluster.leader is self
 
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float = 10.0, reserved: bool = False

@@ -14,6 +14,7 @@ from tocsin_node.raft._clock import EAGER_PERIOD_MS, FRESH_MS, PERIOD_MS, ClockP
 from tocsin_node.raft._frames import decode, encode
 from tocsin_node.raft._prevote import DOUBT_TIMEOUTS, PreVote
 from tocsin_node.raft.engine import TransferFailed, TransferReason
+from tocsin_node.raft.members import Members
 
 
 @dataclass(frozen=True)
@@ -22,6 +23,7 @@ class Node:
 
 
 PEERS = [Node("n2"), Node("n3")]
+MEMBERS = Members("n1", [Node("n1"), *PEERS])
 
 
 @dataclass
@@ -87,7 +89,7 @@ class Links:
 
 
 def pings(links: Links, clock: FakeClock, **fitness: Any) -> ClockPings:
-    return ClockPings(links, PEERS, clock, fitness=lambda: Fitness(**fitness))
+    return ClockPings(links, MEMBERS, clock, fitness=lambda: Fitness(**fitness))
 
 
 def test_members_are_asked_once_a_second_and_more_often_until_they_answer() -> None:
@@ -163,7 +165,7 @@ class Core(Links):
 def asked_to_vote(core: Core, doubted: list[bool], question: dict[str, Any]) -> bool:
     voter = PreVote(
         core,
-        PEERS,
+        MEMBERS,
         election_timeout_s=(0.5, 1.0),
         fit=lambda: True,
         on_won=lambda: None,

@@ -18,8 +18,8 @@ from tocsin_node.core.snapshot import Captured, capture
 PATIENCE_S = 20.0
 GROWTH = """
 import gc
-from tocsin_node import garbage
-garbage.set_thresholds()
+from tocsin_node import gc_tuning
+gc_tuning.set_thresholds()
 before = gc.get_stats()[2]["collections"]
 kept = [[number] for number in range(500_000)]
 cycles = 0

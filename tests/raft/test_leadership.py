@@ -267,7 +267,7 @@ async def test_a_transfer_that_cannot_be_says_why_and_the_leader_goes_on(new_clu
     assert await leader.engine.transfer(me) == me
     with pytest.raises(NotLeader):
         await other.engine.transfer(me)
-    node = next(n for n in leader.engine._others if n.id == behind.engine.node_id)
+    node = next(n for n in leader.engine.members.peers if n.id == behind.engine.node_id)
     core = leader.engine._core
     core.match_index = lambda asked: 0 if asked == node else _core.RaftCore.match_index(core, asked)
     assert await reason(behind.engine.node_id) is TransferReason.TARGET_NOT_CAUGHT_UP

@@ -10,6 +10,7 @@ import pytest
 
 from tocsin_node.raft._prevote import PreVote
 from tocsin_node.raft._read_index import Rounds
+from tocsin_node.raft.members import Members
 
 
 @dataclass(frozen=True)
@@ -55,7 +56,11 @@ class RecordingCore:
 
 def prevote(core: RecordingCore, fit: list[bool], peers: list[Node] = PEERS) -> PreVote:
     made = PreVote(
-        core, peers, election_timeout_s=(0.5, 1.0), fit=lambda: fit[0], on_won=lambda: None
+        core,
+        Members("n1", [Node("n1"), *peers]),
+        election_timeout_s=(0.5, 1.0),
+        fit=lambda: fit[0],
+        on_won=lambda: None,
     )
     core.time += 5
     return made
@@ -181,7 +186,7 @@ def test_a_node_alone_asks_nobody():
 
 def rounds(core: RecordingCore, peers: list[Node] = PEERS) -> Rounds:
     core.leads = True
-    return Rounds(core, peers, repeat_s=0.1, fit=lambda: True)
+    return Rounds(core, Members("n1", [Node("n1"), *peers]), repeat_s=0.1, fit=lambda: True)
 
 
 def join(made: Rounds) -> asyncio.Future[int]:
@@ -273,7 +278,7 @@ async def test_waits_end_with_the_term_they_began_in():
 
 async def test_a_ping_is_answered_in_its_own_term_only():
     core = RecordingCore(leads=False)
-    made = Rounds(core, PEERS, repeat_s=0.1, fit=lambda: False)
+    made = Rounds(core, Members("n1", [Node("n1"), *PEERS]), repeat_s=0.1, fit=lambda: False)
     for term in (2, 3, 4):
         made.handle_ping(PEERS[0], {"type": "ping", "term": term, "round": 7})
     made.handle_ping(PEERS[0], {"type": "ping", "term": 0, "round": 0})

@@ -11,8 +11,9 @@ import pytest
 from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown, StartRefused, WrongDataDir
+from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.journal import Journal, is_untouched
-from tocsin_node.raft.transport import PeerNode, Refusal
+from tocsin_node.raft.transport import Refusal
 
 
 async def lose_disk(cluster, node_id, **changes):
@@ -241,7 +242,7 @@ async def test_what_it_acknowledged_without_a_vote_counts_as_soon_as_it_has_one(
     index, _ = await (await cluster.leader()).engine.propose(b"k=v")
     leader = await cluster.leader()
     core, term = leader.engine._core, leader.engine.term
-    peer = core._peers[0]
+    peer = core.members.peers[0]
     leader.transport.rejoining.add(peer.id)
     core._on_link(peer, peer)
     ack = {"type": "next_node_idx", "term": term, "reset": False, "success": True}
@@ -256,9 +257,9 @@ async def test_what_it_acknowledged_without_a_vote_counts_as_soon_as_it_has_one(
 class LeadingCore:
     """What a leader's side of a rejoin asks of its core; the test says which term it leads."""
 
-    def __init__(self, peers):
+    def __init__(self, members):
         self.term, self.last, self.sent = 1, 100, []
-        self.rounds = Rounds(self, peers, repeat_s=1, fit=lambda: True)
+        self.rounds = Rounds(self, members, repeat_s=1, fit=lambda: True)
 
     def now(self):
         return 0.0
@@ -283,11 +284,12 @@ class LeadingCore:
 
 
 async def test_what_a_node_without_a_vote_acknowledged_in_an_earlier_term_lets_it_vote_in_none():
-    peers = back, _ = [PeerNode(name, "127.0.0.1:1") for name in ("n2", "n3")]
-    core = LeadingCore(peers)
+    members = Members.from_addresses("n1", dict.fromkeys(("n1", "n2", "n3"), ""))
+    back = members["n2"]
+    core = LeadingCore(members)
     rejoin = Rejoin(
         core,
-        peers,
+        members,
         core.rounds,
         rejoining=False,
         durable_index=lambda: core.last,

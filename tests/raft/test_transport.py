@@ -24,10 +24,10 @@ from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft.errors import WrongDataDir
+from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.datadir import DataDir, Incarnation
 from tocsin_node.raft.transport import (
     Identity,
-    PeerNode,
     Refusal,
     Transport,
     TransportOptions,
@@ -62,12 +62,11 @@ class End:
         silence_s = changes.pop("silence_s", 4.0)
         assert not changes
         self.poller = LoopPoller(asyncio.get_running_loop(), self.fatal.append)
-        nodes = {id_: PeerNode(id_, address) for id_, address in peers.items()}
+        nodes = Members.from_addresses(node_id, peers)
         self.address = peers[node_id]
         self.transport = Transport(
             identity=Identity(NodeName(cluster_id, node_id), self.incarnation),
-            self_node=nodes.pop(node_id),
-            peers=nodes.values(),
+            members=nodes,
             memory=self.memory,
             poller=self.poller,
             on_fatal=self.fatal.append,

@@ -197,13 +197,11 @@ class Network:
 class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
     """The links of one process; to the engine it is what the real transport is."""
 
-    def __init__(
-        self, network: Network, process: Process, *, self_node: Any, peers: list[Any], **_: Any
-    ) -> None:
-        super().__init__(None, self_node, [])
+    def __init__(self, network: Network, process: Process, *, members: Any, **_: Any) -> None:
+        super().__init__(None, members.own, [])
         self.process = process
-        self.node_id = str(self_node.id)
-        self.peers = {peer.id: peer for peer in peers}
+        self.node_id = str(members.own.id)
+        self.peers = {peer.id: peer for peer in members.peers}
         self.schemas = dict.fromkeys(self.peers, 1)
         self.receive: Callable[[Any, Message], None] = lambda node, message: None
         self.outgoing: Callable[[Any, Message], bool] = lambda node, message: True

@@ -38,7 +38,7 @@ def _unsynced_vote(journal: Journal, term: int, voted_for: str | None) -> None:
 
 def _commit_any_term(core: RaftCore, timeout: float) -> None:
     if core.is_leader():
-        matches = sorted(core._SyncObj__raftMatchIndex[peer] for peer in core._peers)
+        matches = sorted(core._SyncObj__raftMatchIndex[peer] for peer in core.members.peers)
         majority_holds = min(matches[len(matches) // 2], core._journal.durable_index)
         core._SyncObj__raftCommitIndex = max(core.commit_index(), majority_holds)
     _tick(core, timeout)

@@ -319,9 +319,9 @@ def test_a_late_refusal_leaves_a_follower_its_leader():
         hands.carry("n1", "n2")
         late = {"type": "next_node_idx", "term": 1, "next_node_idx": 1}
         hands.carry_all(*hands.node_ids)
-        assert hands.core("n1").match_index(hands.core("n1")._peers[0]) == 2
+        assert hands.core("n1").match_index(hands.core("n1").members.peers[0]) == 2
         hands.deliver("n2", "n1", late | {"reset": True, "success": False})
-        assert hands.core("n1").next_index(hands.core("n1")._peers[0]) == 3
+        assert hands.core("n1").next_index(hands.core("n1").members.peers[0]) == 3
 
 
 def test_a_snapshot_that_cannot_be_written_is_asked_for_again(monkeypatch):

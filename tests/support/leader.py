@@ -44,6 +44,7 @@ from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.planning import planner
 from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, PeerStatus
 from tocsin_node.raft.errors import DiskFull
+from tocsin_node.raft.members import Members
 from tocsin_node.replica import Replica
 from tocsin_node.service.workers.service import WorkerService
 
@@ -126,6 +127,7 @@ class InstantEngine:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.node_id = "n1"
+        self.members = Members.from_addresses("n1", dict.fromkeys(replica.config.node_ids, ""))
         self.leader_id: str | None = "n1"
         self.term = 1
         self.is_serving = True

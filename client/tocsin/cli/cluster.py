@@ -99,7 +99,7 @@ def status(ctx: click.Context, settings: Settings) -> None:
             if len(answers) >= needed
             else "start the nodes that do not answer",
         )
-    if len(_counting(nodes, leader)) < len(nodes) or _teller(nodes, leader).alarms:
+    if len(_counting(nodes, leader)) < len(nodes) or _alarms(nodes, leader):
         ctx.exit(EXIT_DEGRADED)
 
 
@@ -325,7 +325,7 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         rows.append(
             [
                 node.id,
-                "LEADER" if leads else _role_words(node),
+                "LEADER" if leads else _role_words(node, member),
                 "yes",
                 str(status.term),
                 str(status.commit_index),
@@ -351,19 +351,30 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
     teller = _teller(nodes, leader)
     click.echo(_work_words(teller))
     click.echo(_clock_words(teller))
-    for alarm in teller.alarms:
+    for alarm in _alarms(nodes, leader):
         click.echo(f"ALARM: {_output.safe(alarm)}")
-    for node in nodes:
-        if node.status is not None and not _is_linked(node, nodes, leader):
-            click.echo(f"ALARM: node {node.id}: {leader} has no link to it; its log says why")
     restored = _restored_of(answers)
     if restored is not None:
         _print_restored(restored)
 
 
-def _role_words(node: Node) -> str:
+def _role_words(node: Node, member: Member | None) -> str:
+    if member is not None and member.replication_fault:
+        return "stuck"
     rejoining = node.status is not None and node.status.rejoining
     return "rejoining" if rejoining else node.role.lower()
+
+
+def _alarms(nodes: list[Node], leader: str) -> list[str]:
+    """The alarms of all nodes without repeats, the leader's first."""
+    alarms = list(_teller(nodes, leader).alarms)
+    for node in nodes:
+        if node.status is None:
+            continue
+        alarms += node.status.alarms
+        if not _is_linked(node, nodes, leader):
+            alarms.append(f"node {node.id}: not connected to leader {leader}; check both logs")
+    return list(dict.fromkeys(alarms))
 
 
 def _teller(nodes: list[Node], leader: str) -> ClusterStatus:
@@ -382,12 +393,18 @@ def _is_linked(node: Node, nodes: list[Node], leader: str) -> bool:
     return not leader or node.id == leader or member is None or member.reachable
 
 
+def _is_replicating(node: Node, nodes: list[Node], leader: str) -> bool:
+    member = _told_by(nodes, leader).get(node.id)
+    stuck = member is not None and bool(member.replication_fault)
+    return node.status is not None and _is_linked(node, nodes, leader) and not stuck
+
+
 def _counting(nodes: list[Node], leader: str) -> list[Node]:
-    """The nodes that are there for the quorum: up, linked to the leader, and with a vote."""
+    """The nodes that count towards the quorum: they replicate and can vote."""
     return [
         node
         for node in nodes
-        if node.status is not None and not node.status.rejoining and _is_linked(node, nodes, leader)
+        if node.status and not node.status.rejoining and _is_replicating(node, nodes, leader)
     ]
 
 
@@ -466,11 +483,13 @@ def _status_json(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         "leaderId": leader,
         "nodesUp": len(_counting(nodes, leader)),
         "nodesNeeded": majority(len(nodes)),
+        "alarms": _alarms(nodes, leader),
         "nodes": [
             {
                 "id": node.id,
                 "apiAddress": node.api_address,
                 "reachable": node.status is not None,
+                "replicating": bool(leader) and _is_replicating(node, nodes, leader),
                 "role": node.role.value,
                 "status": as_json(node.status) if node.status else None,
             }

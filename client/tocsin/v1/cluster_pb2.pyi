@@ -54,6 +54,7 @@ class Member(_message.Message):
     CLOCK_SKEW_FIELD_NUMBER: _builtins.int
     TZDATA_VERSION_FIELD_NUMBER: _builtins.int
     UNFIT_REASONS_FIELD_NUMBER: _builtins.int
+    REPLICATION_FAULT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """As `cluster.yaml` names it."""
     raft_address: _builtins.str
@@ -68,6 +69,8 @@ class Member(_message.Message):
     """Highest log index known to be stored there; known to the leader alone, else 0."""
     tzdata_version: _builtins.str
     """Release of its time zone database; empty while it is not known."""
+    replication_fault: _builtins.str
+    """Why it is not storing the log. Empty for a healthy node and for one that is merely down."""
     @_builtins.property
     def clock_skew(self) -> _duration_pb2.Duration:
         """Its wall clock less cluster time, as the answering node measured it; absent if it could not."""
@@ -88,10 +91,11 @@ class Member(_message.Message):
         clock_skew: _duration_pb2.Duration | None = ...,
         tzdata_version: _builtins.str = ...,
         unfit_reasons: _abc.Iterable[_builtins.str] | None = ...,
+        replication_fault: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["clock_skew", b"clock_skew"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "replication_fault", b"replication_fault", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -195,8 +199,8 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def alarms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What an operator should know of clocks, zones and fitness, a sentence each; the leader knows
-        most.
+        """Conditions that need an operator, one sentence each. Cluster-wide alarms come from the leader;
+        other nodes report only what they see themselves.
         """
 
     @_builtins.property

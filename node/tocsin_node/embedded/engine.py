@@ -21,6 +21,7 @@ from tocsin_node.raft.engine import (
     Role,
 )
 from tocsin_node.raft.errors import TransferFailed, TransferReason
+from tocsin_node.raft.members import Members
 from tocsin_node.replica import Replica
 
 
@@ -81,6 +82,7 @@ class EmbeddedEngine:
         self.node_id = node_id
         self.replica = replica
         self._log = log
+        self.members = Members.from_addresses(node_id, dict.fromkeys(log.node_ids, ""))
         self._subscribers: list[Callable[[LeaderEvent], None]] = []
 
     @property

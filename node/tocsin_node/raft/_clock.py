@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.members import Members
 
 PERIOD_MS = 1_000
 # Until a member has answered, it is asked more often: a new cluster waits for it.
@@ -82,20 +83,19 @@ class ClockPings:
     """One node's part in measuring clocks.
 
     Args:
-        peers: the other members; each has an `id`.
         fitness: what this node says of itself.
     """
 
     def __init__(
         self,
         core: Core,
-        peers: Sequence[Any],
+        members: Members,
         clock: NodeClock,
         *,
         fitness: Callable[[], Fitness],
     ) -> None:
         self._core = core
-        self._peers = peers
+        self._members = members
         self._clock = clock
         self._fitness = fitness
         self._asked_ms: dict[str, int] = {}
@@ -104,7 +104,7 @@ class ClockPings:
     def tick(self) -> None:
         """Asks whoever is to be asked by now; to be called often."""
         now_ms = self._clock.elapsed_ms()
-        for peer in self._peers:
+        for peer in self._members.peers:
             if not self._core.is_connected(peer):
                 self._answers.pop(peer.id, None)
                 continue

@@ -28,9 +28,10 @@ from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.errors import JournalFull, UnsupportedCore
+from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 from tocsin_node.raft.storage.journal import Journal
-from tocsin_node.raft.transport import PeerNode, Transport
+from tocsin_node.raft.transport import Transport
 
 # The library has no types; naming it Any says so once.
 _config: Any = pysyncobj.config
@@ -97,8 +98,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def __init__(
         self,
         *,
-        self_node: PeerNode,
-        other_nodes: list[PeerNode],
+        members: Members,
         journal: Journal,
         poller: LoopPoller,
         transport: Transport,
@@ -115,12 +115,10 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
         self._clock = clock
         self._fitness = fitness
-        self.clocks = (
-            None if clock is None else ClockPings(self, other_nodes, clock, fitness=fitness)
-        )
+        self.clocks = None if clock is None else ClockPings(self, members, clock, fitness=fitness)
         self._journal = journal
         self._hooks = hooks
-        self._peers = other_nodes
+        self.members = members
         self._links = transport
         self._untold = False
         self._untold_since = 0.0
@@ -128,14 +126,14 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self.rules = MessageRules(self, journal, hooks.on_progress)
         self.rounds = Rounds(
             self,
-            other_nodes,
+            members,
             repeat_s=heartbeat_interval_ms / 1000,
             fit=fit,
             has_vote=self.has_vote,
         )
         self.rejoin = Rejoin(
             self,
-            other_nodes,
+            members,
             self.rounds,
             rejoining=rejoining,
             durable_index=lambda: journal.durable_index,
@@ -144,7 +142,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         low, high = election_timeout_ms
         self._prevote = PreVote(
             self,
-            other_nodes,
+            members,
             election_timeout_s=(low / 1000, high / 1000),
             fit=fit,
             on_won=hooks.on_progress,
@@ -168,7 +166,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             autoTick=False,
             journalFile=journal,
             pollerType=poller,
-            bindAddress=self_node.address,
+            bindAddress=members.own.address,
             raftMinTimeout=low / 1000,
             raftMaxTimeout=high / 1000,
             appendEntriesPeriod=heartbeat_interval_ms / 1000,
@@ -184,7 +182,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             logCompactionMinEntries=_NEVER,
             logCompactionMinTime=_NEVER,
         )
-        super().__init__(self_node, other_nodes, conf=conf, transport=transport)
+        super().__init__(members.own, members.peers, conf=conf, transport=transport)
         # What a snapshot holds need not be applied again.
         self._SyncObj__raftLastApplied = journal.getRaftCommitIndex()
         transport.outgoing = self.rules.outgoing
@@ -384,9 +382,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether this leader could commit, or send what it did not send yet."""
         if not self.is_leader():
             return False
-        matches = sorted(map(self._SyncObj__raftMatchIndex.__getitem__, self._peers))
-        # With this node's own copy, those from the middle up are a majority.
-        majority_holds = matches[len(matches) // 2] if matches else self._journal.last_index
+        matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.peers)
+        majority_holds = self.members.quorum_value(self._journal.last_index, matches)
         return majority_holds > self.commit_index() or self.has_backlog()
 
     def has_work(self) -> bool:
@@ -400,7 +397,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         last = self._journal.last_index
         return any(
             self._journal.first_index < self.next_index(node) <= last and self._links.has_room(node)
-            for node in self._peers
+            for node in self.members.peers
         )
 
     def append(self, entry: bytes) -> int:
@@ -483,7 +480,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         self._untold = False
         self._SyncObj__newAppendEntriesTime = self.now() + self.conf.appendEntriesPeriod
-        for node in self._peers:
+        for node in self.members.peers:
             if self.is_connected(node):
                 self._send_entries(node)
 

@@ -15,7 +15,7 @@ from tocsin_node.raft._clock import Fitness
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._proposals import Proposals
 from tocsin_node.raft.errors import NotLeader, RaftError, TransferFailed, TransferReason
-from tocsin_node.raft.transport import PeerNode
+from tocsin_node.raft.members import PeerNode
 
 # How long a leader that stops, or is unfit, tries to find a successor.
 HANDOVER_TIMEOUT_S = 1.0
@@ -58,7 +58,6 @@ class Handover:
         member: Member,
         *,
         core: RaftCore,
-        peers: Sequence[PeerNode],
         proposals: Proposals,
         confirm: Callable[[float], Awaitable[int]],
         turn: Callable[[], Awaitable[None]],
@@ -67,7 +66,6 @@ class Handover:
     ) -> None:
         self._member = member
         self._core = core
-        self._peers = peers
         self._proposals = proposals
         self._confirm = confirm
         self._turn = turn
@@ -85,9 +83,9 @@ class Handover:
         """Makes another node the leader, as `Engine.transfer` says; this one serves."""
         if target == self._member.node_id:
             return target
-        if target is not None and all(node.id != target for node in self._peers):
+        if target is not None and all(node.id != target for node in self._core.members.peers):
             raise TransferFailed(TransferReason.UNKNOWN_TARGET, f"there is no node {target}")
-        if not self._peers:
+        if not self._core.members.peers:
             raise TransferFailed(TransferReason.NO_TARGET, "there is no other node")
         if self.under_way:
             raise TransferFailed(TransferReason.IN_PROGRESS, "another transfer has not ended")
@@ -133,7 +131,7 @@ class Handover:
         core = self._core
         busy = self._proposals.in_flight is not None
         blocked = TransferReason.NO_TARGET
-        for node in self._peers:
+        for node in self._core.members.peers:
             if target not in (None, node.id):
                 continue
             if not core.is_connected(node) or not core.rounds.answered(node, round_):
@@ -152,12 +150,12 @@ class Handover:
 
     def check_fitness(self) -> None:
         """An unfit leader hands over, if somebody is fit; else it stays, and does what is safe."""
-        if not self._member.is_serving or not self._peers or self._leaving is not None:
+        if not self._member.is_serving or not self._core.members.peers or self._leaving is not None:
             return
         fitness = self._member.fitness()
         if fitness.fit:
             self._stays_unfit = ()
-        elif any(map(self._is_heir, self._peers)):
+        elif any(map(self._is_heir, self._core.members.peers)):
             leave = self._leave_to_another(fitness.reasons)
             self._leaving = asyncio.get_running_loop().create_task(leave)
         elif fitness.reasons != self._stays_unfit:

@@ -10,10 +10,11 @@ anywhere it stands itself, since an unfit leader is better than none.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.members import Members
 
 # A node that calls itself fit is kept from leading by others' doubts for so many election timeouts.
 DOUBT_TIMEOUTS = 4
@@ -35,7 +36,6 @@ class PreVote:
     """One node's part in pre-votes.
 
     Args:
-        peers: the other members; each has an `id`.
         election_timeout_s: least and greatest silence of a leader before an election.
         fit: whether this node should lead if it can.
         on_won: called when an election may start at once.
@@ -46,7 +46,7 @@ class PreVote:
     def __init__(
         self,
         core: Core,
-        peers: Sequence[Any],
+        members: Members,
         *,
         election_timeout_s: tuple[float, float],
         fit: Callable[[], bool],
@@ -55,7 +55,7 @@ class PreVote:
         doubts: Callable[[Any, Message], bool] = lambda node, message: False,
     ) -> None:
         self._core = core
-        self._peers = peers
+        self._members = members
         self._timeout_s = election_timeout_s
         self._fit = fit
         self._describe = describe
@@ -84,7 +84,7 @@ class PreVote:
 
     def may_stand(self) -> bool:
         """Whether an election that is due may start now; asks the others if that is not known."""
-        if not self._peers:
+        if not self._members.peers:
             return True
         now = self._core.now()
         if self._due_at is None:
@@ -134,11 +134,11 @@ class PreVote:
             "last_log_term": term,
             "fit": self._fit(),
         } | self._describe()
-        for peer in self._peers:
+        for peer in self._members.peers:
             self._core.send(peer, dict(question))
 
     def _is_won(self) -> bool:
-        return 2 * (len(self._granted) + 1) > len(self._peers) + 1
+        return len(self._granted) + 1 >= self._members.quorum
 
     def _would_vote(self, node: Any, message: Message) -> bool:
         core = self._core

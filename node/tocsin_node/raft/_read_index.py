@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.members import Members
 
 
 class Core(Protocol):
@@ -30,7 +31,6 @@ class Rounds:
     """One node's part in leadership rounds.
 
     Args:
-        peers: the other members; each has an `id`.
         repeat_s: after so long without a majority a round is begun again.
         fit: whether this node should lead if it can; told with each answer.
         has_vote: whether the answer of a peer counts.
@@ -39,7 +39,7 @@ class Rounds:
     def __init__(
         self,
         core: Core,
-        peers: Sequence[Any],
+        members: Members,
         *,
         repeat_s: float,
         fit: Callable[[], bool],
@@ -47,7 +47,7 @@ class Rounds:
     ) -> None:
         self._has_vote = has_vote
         self._core = core
-        self._peers = peers
+        self._members = members
         self._repeat_s = repeat_s
         self._fit = fit
         self._term = 0
@@ -87,7 +87,7 @@ class Rounds:
             return
         self._begun += 1
         self._begun_at = now
-        for peer in self._peers:
+        for peer in self._members.peers:
             self._core.send(peer, {"type": "ping", "term": self._term, "round": self._begun})
         self._settle()
 
@@ -117,13 +117,10 @@ class Rounds:
             self._settle()
 
     def _settle(self) -> None:
-        rounds = sorted(
-            (self._answered.get(peer.id, 0) * self._has_vote(peer) for peer in self._peers),
-            reverse=True,
+        rounds = (
+            self._answered.get(peer.id, 0) * self._has_vote(peer) for peer in self._members.peers
         )
-        # With this node, the first half of the peers (rounded up) is a majority.
-        needed = (len(self._peers) + 1) // 2
-        confirmed = rounds[needed - 1] if needed else self._begun
+        confirmed = self._members.quorum_value(self._begun, rounds)
         if confirmed <= self._confirmed:
             return
         self._confirmed = confirmed

@@ -2,7 +2,7 @@
 
 It has forgotten entries that it acknowledged and votes that it gave. Until that can do no harm it
 has no vote: it follows, but does not stand, grants nothing, and nothing it says is counted. The
-leader lets it vote again when all of this holds (docs/decisions.md has the argument):
+leader lets it vote again when all of this holds (see docs/internals/raft.md):
 
 - the node was linked to every other member: an older process of it is linked to none from then on;
 - in a round begun after that, every other member has answered in the leader's term, and
@@ -19,11 +19,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.members import Members
 
 # After so long without all the answers, another round is asked for.
 AGAIN_S = 0.25
@@ -67,7 +68,6 @@ class Rejoin:
     """One node's part, on both sides.
 
     Args:
-        peers: the other members; each has an `id`.
         rejoining: whether this node has no vote.
         durable_index: up to where this node's disk holds its log.
         on_admitted: called once when this node may vote again; what it does must be durable when it
@@ -77,7 +77,7 @@ class Rejoin:
     def __init__(
         self,
         core: Core,
-        peers: Sequence[Any],
+        members: Members,
         rounds: Rounds,
         *,
         rejoining: bool,
@@ -86,7 +86,7 @@ class Rejoin:
     ) -> None:
         self.rejoining = rejoining
         self._core = core
-        self._peers = peers
+        self._members = members
         self._rounds = rounds
         self._durable_index = durable_index
         self._on_admitted = on_admitted
@@ -128,16 +128,16 @@ class Rejoin:
         """In every pass: asks for this node's vote, or gives peers theirs whose time has come."""
         if self.rejoining:
             self._say_ready()
-        for node in self._peers:
+        for node in self._members.peers:
             if node.id in self._match:
                 self._pump(node)
 
     def _say_ready(self) -> None:
         core = self._core
-        leader = next((peer for peer in self._peers if peer.id == core.leader_id()), None)
+        leader = next((peer for peer in self._members.peers if peer.id == core.leader_id()), None)
         if leader is None or core.now() - self._said_ready_at < AGAIN_S:
             return
-        if all(core.is_connected(peer) for peer in self._peers):
+        if all(core.is_connected(peer) for peer in self._members.peers):
             self._said_ready_at = core.now()
             core.send(leader, {"type": "rejoin_ready", "term": core.current_term()})
 
@@ -171,11 +171,11 @@ class Rejoin:
         self._rounds.join(future)
 
     def _all_answered(self, node: Any, round_: int) -> bool:
-        others = [peer for peer in self._peers if peer.id != node.id]
+        others = [peer for peer in self._members.peers if peer.id != node.id]
         if not all(self._rounds.answered(peer, round_) for peer in others):
             return False
         voters = 1 + sum(self.has_vote(peer) for peer in others)
-        return 2 * voters > len(self._peers) + 1
+        return voters >= self._members.quorum
 
     def handle_admit(self, node: Any, message: Message) -> None:
         """The leader says that this node may vote again."""
@@ -192,7 +192,7 @@ class Rejoin:
         self.rejoining = False
         logger.warning("this node has caught up to entry %d and votes again", message["index"])
         self._on_admitted()
-        for peer in self._peers:
+        for peer in self._members.peers:
             core.send(peer, {"type": "votes_again"})
 
 

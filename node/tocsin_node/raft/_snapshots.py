@@ -18,7 +18,7 @@ import errno
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from typing import Any, Protocol
 
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, StateDiverged
+from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.journal import Base, Journal
 from tocsin_node.raft.storage.snapshot import (
@@ -98,7 +99,7 @@ class Snapshots:
         *,
         core: Core,
         node_id: str,
-        peers: Sequence[Any],
+        members: Members,
         store: SnapshotStore,
         kept: list[Snapshot],
         journal: Journal,
@@ -112,7 +113,7 @@ class Snapshots:
     ) -> None:
         self._core = core
         self._id = node_id
-        self._peers = peers
+        self._members = members
         self._store = store
         self._kept = kept
         self._journal = journal
@@ -217,7 +218,7 @@ class Snapshots:
         )
         self._take_over(snapshot)
         self._note_digest(self._id, snapshot.at, snapshot.digest)
-        for peer in self._peers:
+        for peer in self._members.peers:
             self._tell_digest(peer, snapshot.at, snapshot.digest, answer=True)
 
     def _take_over(self, snapshot: Snapshot) -> None:
@@ -294,7 +295,7 @@ class Snapshots:
         own = found.get(self._id)
         if own is None:
             return
-        needed = (len(self._peers) + 1) // 2 + 1
+        needed = self._members.quorum
         for other in found.values():
             if other != own and sum(1 for one in found.values() if one == other) >= needed:
                 raise StateDiverged(index, own.hex(), other.hex())

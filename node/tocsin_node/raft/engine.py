@@ -2,7 +2,7 @@
 loop.
 
 Owns deadlines, rounds, and the data folder; group commit is in _proposals.py, how leadership is
-given away in _handover.py, and what a full disk asks for in _diskcare.py. Refuses to forward
+given away in _leader_transfer.py, and full disks in storage/disk_monitor.py. Refuses to forward
 (NotLeader says whom to ask), to guess (OutcomeUnknown is an outcome of its own), to interpret
 commands (bytes), and to go on after an exception in the apply step or a failed sync.
 """
@@ -54,6 +54,7 @@ from tocsin_node.raft.errors import (
     UnsupportedCore,
     WrongDataDir,
 )
+from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role
 from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
@@ -64,7 +65,6 @@ from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotS
 from tocsin_node.raft.storage.syncer import ProcessSyncer, Syncer
 from tocsin_node.raft.transport import (
     Identity,
-    PeerNode,
     Transport,
     TransportOptions,
     check_address,
@@ -178,8 +178,7 @@ class Engine:
             raise ValueError(f"node {node_id} is not among the peers")
         self._id = node_id
         self._cluster_id = cluster_id
-        self._peers = dict(peers)
-        self._others: list[PeerNode] = []
+        self.members = Members.from_addresses(node_id, peers)
         self._data_dir = data_dir
         self._apply = apply
         self._stamp = stamp
@@ -236,22 +235,19 @@ class Engine:
         if self._core is not None:
             raise AssertionError("an engine starts once")
         _core.check_version()
-        for id_, address in self._peers.items():
-            check_address(id_, address, loopback_only=self._tls is None)
+        for id_ in self.members:
+            check_address(id_, self.members[id_].address, loopback_only=self._tls is None)
         contexts = None if self._tls is None else self._load_tls(self._tls)
-        nodes = {id_: PeerNode(id_, address) for id_, address in self._peers.items()}
-        self_node = nodes.pop(self._id)
-        self._others = list(nodes.values())
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._proposals = Proposals(self._options, self._loop, self._kick)
-        if self._rejoin and not self._others:
+        if self._rejoin and not self.members.peers:
             raise StartRefused(f"node {self._id} is alone: nobody has what its disk has lost")
         self._folder = DataDir.claim(
             self._data_dir,
             cluster_id=self._cluster_id,
             node_id=self._id,
-            members=tuple(self._peers),
+            members=tuple(self.members),
             rejoin=self._rejoin,
             first_index=self._first_index,
         )
@@ -289,8 +285,7 @@ class Engine:
             self._transport = self._new_links(
                 identity=self._identity(self._folder),
                 schema=self._schema,
-                self_node=self_node,
-                peers=self._others,
+                members=self.members,
                 memory=self._folder,
                 poller=self._poller,
                 on_fatal=self._fail,
@@ -298,8 +293,7 @@ class Engine:
                 tls=contexts,
             )
             self._core = RaftCore(
-                self_node=self_node,
-                other_nodes=self._others,
+                members=self.members,
                 journal=self._journal,
                 poller=self._poller,
                 transport=self._transport,
@@ -315,7 +309,6 @@ class Engine:
             self._handover = Handover(
                 self,
                 core=self._core,
-                peers=self._others,
                 proposals=self._proposals,
                 confirm=self._round,
                 turn=self._turn,
@@ -337,7 +330,7 @@ class Engine:
         Args:
             handover: a leader first tries, for about a second, to make another node the leader.
         """
-        if handover and self.is_serving and self._others:
+        if handover and self.is_serving and self.members.peers:
             try:
                 await self.transfer(timeout=HANDOVER_TIMEOUT_S)
             except RaftError as error:
@@ -537,7 +530,7 @@ class Engine:
                 has_vote=core is None or core.rejoin.has_vote(node),
                 fitness=None if core is None or core.clocks is None else core.clocks.of(node),
             )
-            for node in self._others
+            for node in self.members.peers
         ]
 
     # Starting.
@@ -552,7 +545,7 @@ class Engine:
             folder.cluster_incarnation,
             folder.rejoining,
             folder.first_index,
-            tuple(sorted(self._peers)),
+            tuple(sorted(self.members)),
         )
 
     def _expect_journal(self, folder: DataDir) -> None:
@@ -608,7 +601,7 @@ class Engine:
         snapshots = Snapshots(
             core=core,
             node_id=self._id,
-            peers=self._others,
+            members=self.members,
             store=store,
             kept=kept,
             journal=journal,
@@ -747,7 +740,7 @@ class Engine:
 
     def _on_disk_stuck(self) -> None:
         """Somebody else can go on; alone it stays, and refuses what is proposed."""
-        if self._others and self._core is not None and self._core.is_leader():
+        if self.members.peers and self._core is not None and self._core.is_leader():
             logger.error("%s: leads no more, as its disk is full", self._id)
             self._core.step_down()
 
@@ -761,7 +754,7 @@ class Engine:
     def _waits_alone(self) -> bool:
         # Without peers the core counts this node's copy at once, so it gets no turn before the disk
         # has it. With peers an ack is parked instead.
-        return not self._others and self._journal is not None and self._journal.dirty
+        return not self.members.peers and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
         """The disk has taken what was written last, or will never take anything again."""
@@ -771,7 +764,7 @@ class Engine:
             if self._journal.complete():
                 self._core.rules.release()
                 self._flush()
-                if not self._others or self._core.has_work():
+                if not self.members.peers or self._core.has_work():
                     self._kick()
         except Exception as error:
             self._fail(error)
@@ -784,7 +777,9 @@ class Engine:
             return False
         if not self._may_apply():
             return True
-        alone = not self._others and core.is_leader() and core.commit_index() < self.last_index
+        alone = (
+            not self.members.peers and core.is_leader() and core.commit_index() < self.last_index
+        )
         behind = core.applied_index() < core.commit_index()
         return alone or (behind and not core.applies_later())
 

@@ -91,7 +91,8 @@ class PeerStatus:
     `match_index` is the log index known to be durable there; None on a node that does not lead.
     `schema` is how much of the language of commands it said it understands; None: it was not linked
     since this node started. `has_vote`: its disk was not lost, or it has caught up since. `fitness`
-    is what it said of itself lately; None: it did not.
+    is what it said of itself lately; None: it did not. `replication_fault` explains why it is not
+    storing the log; it is empty for a healthy node and for one that is merely down.
     """
 
     id: str
@@ -100,3 +101,4 @@ class PeerStatus:
     schema: int | None = None
     has_vote: bool = True
     fitness: Fitness | None = None
+    replication_fault: str = ""

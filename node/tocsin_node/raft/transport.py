@@ -21,11 +21,10 @@ import ipaddress
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-import pysyncobj.node
 import pysyncobj.transport
 
 from tocsin_node import certs
@@ -34,6 +33,7 @@ from tocsin_node.raft import _frames
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
 from tocsin_node.raft.errors import AddressInUse, AddressRefused
+from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 
 # From the first byte to hello and back.
@@ -61,7 +61,6 @@ _X509_NO_TRUST = (2, 18, 19, 20, 21, 24)
 logger = logging.getLogger(__name__)
 
 # The library has no types; naming it Any says so once.
-_node: Any = pysyncobj.node
 _transport: Any = pysyncobj.transport
 
 
@@ -91,27 +90,6 @@ class Refusal(enum.Enum):
     NOT_READING = "it does not read what is sent to it"
     SILENT = "nothing has come from it for too long"
     REFUSED_US = "it refused this node"
-
-
-class PeerNode(_node.Node):  # type: ignore[misc]
-    """A member of the group: its node id, and its address `host:port`.
-
-    One object stands for each member. So it is looked up by what it is, and its id is an attribute:
-    the library's own nodes run Python for both, dozens of times for each commit.
-    """
-
-    id: str = ""
-    __eq__ = object.__eq__
-    __ne__ = object.__ne__
-    __hash__ = object.__hash__
-
-    def __init__(self, node_id: str, address: str) -> None:
-        super().__init__(node_id)
-        object.__setattr__(self, "id", node_id)
-        self.address = address
-        host, _, port = address.rpartition(":")
-        self.host = host.removeprefix("[").removesuffix("]")
-        self.port = int(port)
 
 
 @dataclass(frozen=True)
@@ -175,8 +153,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self,
         *,
         identity: Identity,
-        self_node: PeerNode,
-        peers: Iterable[PeerNode],
+        members: Members,
         memory: PeerMemory,
         poller: LoopPoller,
         on_fatal: Callable[[Exception], None],
@@ -184,15 +161,14 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         tls: tuple[ssl.SSLContext, ssl.SSLContext] | None = None,
         schema: int = 1,
     ) -> None:
-        super().__init__(None, self_node, [])
+        super().__init__(None, members.own, [])
         self._loop = asyncio.get_running_loop()
         self._identity = identity
         self._schema = schema
         self.schemas: dict[str, int] = {}
         self.rejoining: set[str] = set()
         self.folder_fault = ""
-        self._self_node = self_node
-        self._peers = {str(peer.id): peer for peer in peers}
+        self._members = members
         self._memory = memory
         self._poller = poller
         self.receive: Callable[[PeerNode, Message], None] = _ignore
@@ -219,10 +195,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         Raises:
             AddressInUse, AddressRefused: nothing was started.
         """
-        self._listener = _listen(self._self_node)
+        self._listener = _listen(self._members.own)
         self._poller.subscribe(self._listener.fileno(), self._accept, READ)
-        for peer in self._peers.values():
-            if peer.id < self._self_node.id:
+        for peer in self._members.peers:
+            if peer.id < self._members.own.id:
                 self._callers.append(self._loop.create_task(self._call(peer)))
         self._watch()
 
@@ -332,7 +308,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if fault is not None:
             self.refuse(link, *fault, tell=True)
             return
-        peer = self._peers[hello["node_id"]]
+        peer = self._members[hello["node_id"]]
         incarnation = _incarnation(hello)
         self._remember(peer, incarnation)
         if link.expected is None:
@@ -390,7 +366,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:
             return Refusal.SECOND_NODE, f"{node_id!r} is this node's own id"
-        if node_id not in self._peers:
+        if node_id not in self._members:
             return Refusal.UNKNOWN_NODE, repr(node_id)
         if self._tls is not None and link.certified != NodeName(own.cluster_id, node_id):
             return Refusal.CERTIFICATE_WRONG_NODE, f"{link.certified}, but it says {node_id!r}"
@@ -469,19 +445,19 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         more = f" ({held_back} more times before this)" if held_back else ""
         if reason is Refusal.REFUSED_US:
             logger.warning(
-                "%s is refused by %s: %s%s", self._self_node.id, link.label, detail, more
+                "%s is refused by %s: %s%s", self._members.own.id, link.label, detail, more
             )
             return
         logger.warning(
             "%s: refused peer %s: %s: %s%s%s",
-            self._self_node.id, link.label, reason.name, reason.value,
+            self._members.own.id, link.label, reason.name, reason.value,
             f" ({detail})" if detail else "", more,
         )  # fmt: skip
 
     def spoke(self, link: _Link, peer: PeerNode) -> None:
         """The first message has come: a peer that refuses this node says only that."""
         link.spoken = True
-        logger.info("%s: linked to node %s", self._self_node.id, peer.id)
+        logger.info("%s: linked to node %s", self._members.own.id, peer.id)
 
     def ended(self, link: _Link) -> None:
         """A link is closed, whoever closed it."""
@@ -490,7 +466,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if node is not None and self._links.get(node.id) is link:
             del self._links[node.id]
             if link.spoken:
-                logger.info("%s: link to node %s ended", self._self_node.id, node.id)
+                logger.info("%s: link to node %s ended", self._members.own.id, node.id)
             self._onNodeDisconnected(node)
 
     def _watch(self) -> None:
