@@ -17,7 +17,6 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -29,6 +28,7 @@ from typing import Any
 
 from bench._cluster import report, surroundings
 from tocsin_node import certs
+from tocsin_node.ports import free_ports
 from tocsin_node.raft.engine import Engine, RaftError, RaftOptions
 
 NODES = ("n1", "n2", "n3")
@@ -155,7 +155,7 @@ class _Process:
 class _Cluster:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._peers = {node_id: f"127.0.0.1:{_free_port()}" for node_id in NODES}
+        self._peers = {node_id: f"127.0.0.1:{free_ports(1)[0]}" for node_id in NODES}
         self.nodes: dict[str, _Process] = {}
         for node_id in NODES:
             self.start(node_id)
@@ -209,12 +209,6 @@ def _cluster(folder: Path) -> Iterator[_Cluster]:
     finally:
         for process in cluster.nodes.values():
             process.kill()
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 # A node.

@@ -13,7 +13,6 @@ import queue
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -26,6 +25,7 @@ from typing import Any
 
 from tests.chaos.raft_node import CLUSTER
 from tocsin_node import certs
+from tocsin_node.ports import free_ports
 
 PATIENCE_S = 60.0
 # Where a process ends: by a signal from outside, or in the middle of what its disk does.
@@ -272,14 +272,7 @@ def running(folder: Path, size: int, seed: int) -> Iterator[Group]:
 
 
 def free_addresses(count: int) -> list[str]:
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
 
 
 def kill_many(folder: Path, *, size: int, kills: int, seed: int) -> dict[str, Any]:

@@ -15,21 +15,14 @@ from pathlib import Path
 import pytest
 
 from tocsin.cli import node
+from tocsin_node.ports import free_ports
 
 DEADLINE_S = 60
 
 
-def _free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
-
 @pytest.fixture
 def cluster_file(tmp_path: Path) -> Path:
-    raft, api = _free_ports(2)
+    raft, api = free_ports(2)
     path = tmp_path / "cluster.yaml"
     path.write_text(
         "version: 1\ncluster_id: test\ndata_dir: ./data\n"

@@ -17,6 +17,7 @@ import pysyncobj.pickle
 import pysyncobj.tcp_server
 import pytest
 
+from tocsin_node.ports import free_ports
 from tocsin_node.raft.engine import Engine, JournalFailed, LeaderEvent, RaftOptions
 
 DEADLINE_S = 20.0
@@ -32,9 +33,7 @@ FAST = RaftOptions(
 
 
 def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_ports(1)[0]}"
 
 
 # Alone, nobody can be disturbed by an election that comes too soon.

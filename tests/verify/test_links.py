@@ -9,9 +9,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tocsin_node.ports import free_ports
 from tocsin_node.verify import preload
 from tocsin_node.verify.relay import Relay, Route
-from tocsin_node.verify.scratch import free_ports
 
 PATIENCE_S = 60
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+from tocsin_node.ports import free_ports
 
 STOP_PATIENCE_S = 10.0
 
@@ -140,15 +141,3 @@ def _cluster_file(node_ids: tuple[str, ...], settings: str) -> str:
         for node_id in node_ids
     )
     return f"version: 1\ncluster_id: demo\nnodes:\n{nodes}\ndata_dir: data\n{settings}"
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now; all are held until the last is found, so none repeats."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
