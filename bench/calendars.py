@@ -34,6 +34,7 @@ from tocsin_node.core.model import (
     Window,
 )
 from tocsin_node.core.result import Applied
+from tocsin_node.core.store.history import put_calendar
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.bulk import PIECE_MAX
 from tocsin_node.planning import planner
@@ -153,7 +154,7 @@ def longest() -> dict[str, float]:
         )
         _, plan = planner.first("default/job", spec, START_MS, (nights,))
         state = State()
-        state.put_calendar(_stored(nights))
+        put_calendar(state, _stored(nights))
         spec = replace(spec, calendars=(1,))
         create = c.CreateJob(c.RequestKey("r", b""), "default/job", spec, (), plan)
         machine.apply_entry(state, 2, START_MS, [create])

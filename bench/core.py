@@ -155,7 +155,7 @@ def measure_apply(runs: int, rounds: int) -> dict[str, Any]:
 def _fire_all(machine: _Node) -> list[str]:
     """Fires what is due, as a leader does; the names of the runs."""
     names: list[str] = []
-    while due := machine.state.due_jobs(machine.now_ms, BATCH):
+    while due := machine.state.due.jobs(machine.now_ms, BATCH):
         fires: list[c.Command] = []
         for job in due:
             decisions, plan = planner.due(job, machine.now_ms)
@@ -206,7 +206,7 @@ def measure_herd(runs: int, rounds: int) -> dict[str, Any]:
 
 def _fires(machine: _Node) -> Iterator[list[Group]]:
     """What is due, a group for each plan, as the ticker sends it."""
-    while due := machine.state.due_jobs(machine.now_ms, HERD_BATCH):
+    while due := machine.state.due.jobs(machine.now_ms, HERD_BATCH):
         alike: dict[int, Fires] = {}
         for job in due:
             decisions, plan = planner.due(job, machine.now_ms)

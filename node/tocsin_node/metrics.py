@@ -240,7 +240,7 @@ class Metrics:
         self._jobs.set(len(state.jobs))
         self._active.set(len(state.waiting) + len(state.leases))
         self._dead_letters.set(state.failed_count)
-        self._alerts.set(len(state.alerted))
+        self._alerts.set(len(state.alerts.raised))
         self._dropped_events.set(sum(each.count for each in state.dropped_events.values()))
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)

@@ -361,7 +361,7 @@ async def test_when_a_request_was_first_sent_reaches_the_leader(three: Cluster) 
     """Through a follower too: what may have been forgotten is refused instead of done again."""
     leader, (follower, _) = await three.leader(), await three.followers()
     await create(three.stubs[leader], "old")
-    three.servers[leader].group.replica.state.request_floor_ms = 2_000
+    three.servers[leader].group.replica.state.requests.floor_ms = 2_000
     for node_id in (leader, follower):
         for sent_ms, reason in (("2000", "REQUEST_EXPIRED"), ("2001", ""), ("yesterday", "")):
             request = job_pb2.TriggerJobRequest(name="old", request_id=rid())

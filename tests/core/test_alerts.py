@@ -28,7 +28,7 @@ def is_raised(m: Machine) -> bool:
 
 
 def late(m: Machine) -> list[str]:
-    return [job.name for job in m.state.late_jobs(m.now_ms, 10)]
+    return [job.name for job in m.state.alerts.late_jobs(m.now_ms, 10)]
 
 
 def edit(m: Machine, within_ms: int) -> None:
@@ -128,7 +128,7 @@ def test_switches_and_alerts_are_in_the_snapshot(m: Machine) -> None:
     m.state = restore(snapshot(m.state))
     assert is_raised(m)
     assert late(m) == ["default/other"]
-    assert m.state.next_alert_ms() is not None
+    assert m.state.alerts.next_ms() is not None
 
 
 def test_many_successes_leave_no_trail(m: Machine) -> None:
@@ -137,4 +137,4 @@ def test_many_successes_leave_no_trail(m: Machine) -> None:
         m.now_ms += 1_000
         run = m.trigger().name
         m.succeed(run, m.grant(run))
-    assert len(m.state._alerts) == 1
+    assert len(m.state.alerts._heap) == 1

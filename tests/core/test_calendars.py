@@ -278,7 +278,7 @@ def test_a_snapshot_in_the_middle_of_a_change_goes_on(m: Machine) -> None:
     restored = restore(snapshot(m.state))
     assert snapshot(restored) == snapshot(m.state)
     assert restored.wide_active == m.state.wide_active
-    assert restored._calendar_uses == m.state._calendar_uses
+    assert restored.calendar_uses == m.state.calendar_uses
     assert restored.calendar_jobs == m.state.calendar_jobs
     m.state = restored
     assert bulk.holding(restored, restored.jobs[NAME]) is None

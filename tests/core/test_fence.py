@@ -8,7 +8,7 @@ from tocsin_node.core.machine import apply_entry
 from tocsin_node.core.model import Fence, Overlap
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store.state import FENCE_ENDS_SPARE, FENCES_DROPPED_MAX
+from tocsin_node.core.store.fences import FENCE_ENDS_SPARE, FENCES_DROPPED_MAX
 
 TTL_MS = 60_000
 
@@ -123,4 +123,4 @@ def test_a_fence_that_is_shown_often_takes_no_more_memory(m: Machine) -> None:
     for _ in range(2 * FENCE_ENDS_SPARE):
         m.now_ms += 1
         m.done(shown(*run))
-    assert len(m.state._fence_ends) <= FENCE_ENDS_SPARE + 2
+    assert len(m.state.fences._ends) <= FENCE_ENDS_SPARE + 2

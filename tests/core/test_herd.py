@@ -18,6 +18,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Result
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store.runs import find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
@@ -101,7 +102,7 @@ def test_a_job_that_had_a_book_goes_with_the_others_again(m: Machine, nodes: Nod
     m.limits(runs_per_job=3)
     nodes.due()
     nodes.finish()
-    assert m.state.book(NAMES[0]) is not None
+    assert find_book(m.state, NAMES[0]) is not None
     for _ in range(5):
         nodes.due()
         nodes.finish()

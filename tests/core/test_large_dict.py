@@ -30,7 +30,7 @@ def test_the_tables_of_a_state_keep_them() -> None:
         state.leases,
     ]
     for table in tables:
-        assert _size_with_a_name(table) > _size_with_a_name({})
+        assert _size_with_a_name(table) > _size_with_a_name(dict.__new__(type(table)))
 
 
 def _size_with_a_name(table: dict[str, Any]) -> int:

@@ -27,6 +27,7 @@ from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import ledger as ledger_module
+from tocsin_node.core.store import requests
 from tocsin_node.core.store import state as state_module
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import audit, open_book
@@ -410,7 +411,7 @@ def test_what_a_pause_passed_over_follows_the_misfire_policy_on_resume(m: Machin
     seen = (job.uid, job.version, job.mark_time_ms)
     paused = m.done(c.PauseJob(m.request(), NAME, *seen, "maintenance", decisions, plan))
     assert (paused.paused, paused.pause_note) == (True, "maintenance")
-    assert m.state.next_due_ms() is None
+    assert m.state.due.next_ms() is None
     m.now_ms += 1_000_000
     decisions, plan = planner.resume(paused, m.now_ms)
     seen = (paused.uid, paused.version, paused.mark_time_ms)
@@ -418,7 +419,7 @@ def test_what_a_pause_passed_over_follows_the_misfire_policy_on_resume(m: Machin
     (run,) = m.runs()
     assert (run.cause, run.covers_count) == (Cause.MISFIRE, 100)
     assert resumed.next_time_ms == T0 + 1_010_000
-    assert m.state.next_due_ms() == T0 + 1_010_000
+    assert m.state.due.next_ms() == T0 + 1_010_000
 
 
 # -- requests --------------------------------------------------------------------------------------
@@ -536,7 +537,7 @@ def test_a_node_that_was_restored_between_drops_the_same_runs_and_requests(
     m: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_module, "RUNS_DROPPED_MAX", 3)
-    monkeypatch.setattr(state_module, "REQUESTS_DROPPED_MAX", 3)
+    monkeypatch.setattr(requests, "REQUESTS_DROPPED_MAX", 3)
     m.limits(runs_per_job=50, run_retention_ms=5_000, request_retention_ms=5_000)
     m.create(every_s=0)
     ended(m, 10)
@@ -890,7 +891,7 @@ def test_a_request_that_may_be_forgotten_is_refused_instead_of_done_again(m: Mac
         m.now_ms += 1_000
         m.trigger()
         assert f"r{number + 2}" in m.state.requests
-    assert m.state.request_floor_ms == T0
+    assert m.state.requests.floor_ms == T0
     m.state = restore(snapshot(m.state))
     assert m.refused(first) is Reason.REQUEST_EXPIRED
     m.done(c.TriggerJob(sent("b", T0 + 1), NAME, None))
@@ -901,8 +902,10 @@ def test_a_request_that_is_known_is_answered_however_old_it_is(m: Machine) -> No
     m.limits(request_ids=2)
     m.create(every_s=0)
     key = sent("a", m.now_ms)
-    m.state.request_floor_ms = m.now_ms
-    m.state.remember("a", Request(key.digest, "", 1, m.now_ms))
+    m.state.requests.floor_ms = m.now_ms
+    m.state.requests.remember(
+        "a", Request(key.digest, "", 1, m.now_ms), m.state.limits, m.state.time_ms
+    )
     again = m.one(c.TriggerJob(key, NAME, None))
     assert isinstance(again, Applied)
     assert again.repeated
@@ -912,13 +915,13 @@ def test_requests_that_are_a_day_old_raise_the_floor(m: Machine) -> None:
     m.create(every_s=0)
     m.now_ms += 24 * 3_600_000 + 1
     m.trigger()
-    assert m.state.request_floor_ms == T0
+    assert m.state.requests.floor_ms == T0
 
 
 def test_one_entry_forgets_few_of_many_requests_and_the_floor_tells_which(
     m: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_module, "REQUESTS_DROPPED_MAX", 3)
+    monkeypatch.setattr(requests, "REQUESTS_DROPPED_MAX", 3)
     m.limits(request_retention_ms=100_000)
     m.create(every_s=0)
     accepted: dict[str, int] = {"r1": m.now_ms}
@@ -932,14 +935,14 @@ def test_one_entry_forgets_few_of_many_requests_and_the_floor_tells_which(
         m.trigger()
         left.append(len(m.state.requests))
         for id_, time_ms in accepted.items():
-            assert (id_ in m.state.requests) == (time_ms > m.state.request_floor_ms), id_
+            assert (id_ in m.state.requests) == (time_ms > m.state.requests.floor_ms), id_
     assert left == [7, 4, 3, 4]
 
 
 def test_requests_stay_within_their_number_when_one_entry_brings_many(
     m: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_module, "REQUESTS_DROPPED_MAX", 0)
+    monkeypatch.setattr(requests, "REQUESTS_DROPPED_MAX", 0)
     m.limits(request_ids=3)
     m.create(every_s=0)
     for _ in range(3):

@@ -25,7 +25,7 @@ def test_a_job_is_finished_when_its_runs_are_used_up(m: Machine) -> None:
     m.due()
     job = m.state.jobs[NAME]
     assert (job.run_count, job.finished, job.next_time_ms, job.due_time_ms) == (2, True, None, None)
-    assert m.state.next_due_ms() is None
+    assert m.state.due.next_ms() is None
     assert len(m.runs()) == 2
 
 

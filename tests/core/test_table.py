@@ -33,6 +33,8 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.planning import planner
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "transitions.md"
@@ -292,7 +294,7 @@ def grant(m: Machine) -> c.Command:
 def early_grant(m: Machine) -> c.Command:
     run = m.state.runs.get(FIRST)
     if run is not None and run.state in (RunState.PENDING, RunState.RETRY_WAIT):
-        m.state.put_run(changed(run, ready_time_ms=m.now_ms + 1))
+        put_run(m.state, changed(run, ready_time_ms=m.now_ms + 1))
     return c.Grant(FIRST, "w2", "w2")
 
 
@@ -319,14 +321,14 @@ def late_grant(m: Machine) -> c.Command:
 def last_failure(m: Machine) -> c.Command:
     run = m.state.runs.get(FIRST)
     if run is not None and run.lease is not None:
-        m.state.put_run(changed(run, attempt_count=3))
+        put_run(m.state, changed(run, attempt_count=3))
     return c.Complete(FIRST, token(m), AttemptOutcome.FAILED)
 
 
 def release_too_often(m: Machine) -> c.Command:
     run = m.state.runs.get(FIRST)
     if run is not None and run.lease is not None:
-        m.state.put_run(changed(run, release_count=3))
+        put_run(m.state, changed(run, release_count=3))
     return c.Release(FIRST, token(m), "")
 
 
@@ -425,7 +427,7 @@ def settle(m: Machine, wait_ms: int = 10_000) -> c.Command:
 def cancel_deleted(m: Machine) -> c.Command:
     """As if the job had more runs than the entry of its deletion cancels."""
     job = m.state.jobs[NAME]
-    m.state.put_job(adjusted(job, deleted=True))
+    put_job(m.state, adjusted(job, deleted=True))
     return c.CancelDeleted(NAME, job.uid, (FIRST,))
 
 

@@ -7,20 +7,15 @@ changes so that a line is not there any more, its test says so, and the mutation
 
 from __future__ import annotations
 
-import inspect
-import textwrap
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
-
 import pytest
 
+from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
 from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
 from tests.properties.test_usual import play as play_twins
 from tocsin_node.core import machine
-from tocsin_node.core.fastpath import usual
+from tocsin_node.core.fastpath import transitions, usual
 from tocsin_node.core.rules import (
     alerts,
     checks,
@@ -33,7 +28,10 @@ from tocsin_node.core.rules import (
     occurrences,
     runs,
 )
+from tocsin_node.core.store import history, keys
+from tocsin_node.core.store import runs as run_store
 from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.leases import Leases
 
@@ -44,17 +42,6 @@ def play_and_fire(seed: int) -> None:
     world = play(seed)
     world.fire()
     world.check_ledger()
-
-
-@dataclass(frozen=True)
-class Mutation:
-    """A bug: text in a function of the core, once in it, and what stands there instead."""
-
-    name: str
-    function: Callable[..., Any]
-    old: str
-    new: str
-    play: Callable[[int], object] = play_and_fire
 
 
 MUTATIONS = (
@@ -69,7 +56,7 @@ MUTATIONS = (
     Mutation(
         "a success does not set the switch back",
         runs._after_end,
-        "watch.set_back(state, run)",
+        "alerts.set_back(state, run)",
         "pass",
     ),
     # -- notifications
@@ -78,35 +65,35 @@ MUTATIONS = (
         notifications._watched,
         "job.template.notify is not None",
         "False",
-        play=play_told,
+        seeds(play_told, SEEDS),
     ),
     Mutation(
         "each success after a dead letter is a recovery",
         notifications.run_ended,
         "state.failing.pop(run.job, None)",
         "state.failing.get(run.job)",
-        play=play_told,
+        seeds(play_told, SEEDS),
     ),
     Mutation(
         "who watches a job by its name is not told",
         notifications._make,
         "{**own, **all_}",
         "all_",
-        play=play_told,
+        seeds(play_told, SEEDS),
     ),
     Mutation(
         "any number of events wait",
         notifications._has_room,
         "unfinished < WAITING_MAX",
         "True",
-        play=play_told,
+        seeds(play_told, SEEDS),
     ),
     Mutation(
         "an attempt that fails is not told",
         runs._settle_run,
         "elif state.subscriptions:",
         "elif False:",
-        play=play_told,
+        seeds(play_told, SEEDS),
     ),
     # -- lease time, which leaders keep
     Mutation(
@@ -114,21 +101,21 @@ MUTATIONS = (
         Leases.renew,
         "live.renewed_ms, live.deadline_ms = now_ms, now_ms + live.duration_ms",
         "live.renewed_ms = now_ms",
-        play_leases,
+        seeds(play_leases, SEEDS),
     ),
     Mutation(
         "a new leader gives a dead worker's lease all of its time again",
         Leases._watch,
         "self._time.now_ms - lease.used_ms",
         "self._time.now_ms",
-        play_leases,
+        seeds(play_leases, SEEDS),
     ),
     Mutation(
         "a worker is told of a renewal that the next leader does not know of",
         Leases.renew,
         "self._renewed[run] = token",
         "pass",
-        play_leases,
+        seeds(play_leases, SEEDS),
     ),
     # -- restores, releases, edits
     Mutation(
@@ -164,8 +151,8 @@ MUTATIONS = (
     # -- requests
     Mutation(
         "a request is forgotten without the floor",
-        State.remember,
-        "max(self.request_floor_ms, first.time_ms)",
+        Requests.remember,
+        "max(self.floor_ms, first.time_ms)",
         "0",
     ),
     # -- dependants and checkpoints
@@ -274,19 +261,19 @@ MUTATIONS = (
     ),
     Mutation(
         "overlap is blind to a run that waits for its retry",
-        State._index_run,
+        run_store.index_run,
         "book.enter_active(name)",
-        "book.enter_active(name) if state is _LEASED else None",
+        "book.enter_active(name) if run_state is _LEASED else None",
     ),
     Mutation(
         "a manual trigger is absorbed",
-        State._index_run,
+        run_store.index_run,
         "run.nominal_time_ms is not None and",
         "",
     ),
     Mutation(
         "a run that was granted covers more",
-        State._index_run,
+        run_store.index_run,
         "scheduled and not run.last_token",
         "scheduled",
     ),
@@ -369,7 +356,7 @@ MUTATIONS = (
         runs.grant_run,
         "leases.blocked(state, run, now_ms=state.time_ms)",
         "leases.blocked(state, run, now_ms=state.time_ms) if run.job not in state.books or not any("
-        "cell.granted_index == state.index for cell in state.book_of(run).cells) else None",
+        "cell.granted_index == state.index for cell in book_of(state, run).shared) else None",
     ),
     Mutation(
         "two holders of a limit of one share an entry",
@@ -379,7 +366,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a lease that ended is still counted",
-        State._unindex_run,
+        run_store.unindex_run,
         "cell.held -= 1",
         "pass",
     ),
@@ -391,7 +378,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a held run takes its limit along when its job leaves the key",
-        State._index_stray,
+        keys.index_stray,
         "if scope is not None and (",
         "if False and (",
     ),
@@ -468,7 +455,7 @@ MUTATIONS = (
     ),
     Mutation(
         "retention drops a run that is active",
-        State.retain,
+        run_store.retain,
         "next(iter(book.done or book.failed))",
         "next(iter(book.runs))",
     ),
@@ -477,20 +464,20 @@ MUTATIONS = (
     ),
     Mutation(
         "requests are not bounded",
-        State.remember,
-        "len(self.requests) <= self.limits.request_ids",
+        Requests.remember,
+        "len(self) <= limits.request_ids",
         "True",
     ),
     Mutation(
         "a definition goes while a run has it",
-        State._forget_runs,
-        "self._leave_version(job, run.version)",
-        "self.versions.pop((run.job, run.version), None)",
+        run_store.forget_runs,
+        "leave_version(state, job, run.version)",
+        "state.versions.pop((run.job, run.version), None)",
     ),
     Mutation("time goes back", State.begin_entry, "max(self.time_ms, stamp_ms)", "stamp_ms"),
     # -- what hands a run of many back to the rule for one
     *(
-        Mutation(f"of many at a time, {name}", function, old, new, play_twins)
+        Mutation(f"of many at a time, {name}", function, old, new, seeds(play_twins, SEEDS))
         for name, function, old, new in (
             ("a paused job fires", usual._is_due, "and not phase.paused", ""),
             ("an old definition fires", usual._fire_herds, "or seen_version != version", ""),
@@ -512,7 +499,7 @@ MUTATIONS = (
             ),
             ("one overlaps in its herd", State.is_idle, "run_under_way(job, self.runs)", "None"),
             ("a job has two in its herd", usual._is_over, "!= state.index", "> -1"),
-            ("a book closes too soon", State.close_book, "run.version != job.version or", ""),
+            ("a book closes too soon", run_store.close_book, "run.version != job.version or", ""),
             ("one starts early", usual._granted, "and before.ready_time_ms <= now_ms", ""),
             ("one is held twice", usual._granted, "and before.last_token != index", ""),
             ("one is named twice", usual.grant_all, "len(set(names))", "len(names)"),
@@ -529,13 +516,13 @@ MUTATIONS = (
             ("one is held as others", usual._grant_alike, "run.stage is not before", "not after"),
             (
                 "one writes into what is known of others",
-                State._own_ledger,
-                "ledger.epoch != self.captures",
+                history._own_ledger,
+                "ledger.epoch != state.captures",
                 "False",
             ),
             (
                 "one has the ledger of another",
-                State.begin_herds,
+                transitions.begin_herds,
                 "job.phase is not before",
                 "before is None",
             ),
@@ -550,41 +537,19 @@ MUTATIONS = (
             ("nobody is told that all is well", usual._follows, "or job in state.failing", ""),
             (
                 "who listens misses one",
-                State.put_run,
-                "self.changed_runs[name] = run",
-                "self.changed_runs.setdefault(name, run)",
+                run_store.put_run,
+                "state.changed_runs[name] = run",
+                "state.changed_runs.setdefault(name, run)",
             ),
-            ("too many are kept", State.end_runs, "is_deep or herd.depth > most", "False"),
+            ("too many are kept", transitions.end_runs, "is_deep or herd.depth > most", "False"),
         )
     ),
 )
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
-def test_the_histories_notice(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:
-    put_in(mutation, monkeypatch)
-    for seed in range(SEEDS):
-        try:
-            mutation.play(seed)
-        except Exception:  # a check failed, or the machine itself fell over
-            return
-    pytest.fail(f"{SEEDS} histories went by as if nothing was wrong")
-
-
-def put_in(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replaces the function by its mutant wherever the core finds it."""
-    function = mutation.function
-    source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(mutation.old) == 1, f"{mutation.old!r} is not once in\n{source}"
-    module = inspect.getmodule(function)
-    assert module is not None
-    made: dict[str, Any] = {}
-    # ruff: noqa: S102 -- the source is the core's own, but for the mutation
-    exec(compile(source.replace(mutation.old, mutation.new), "mutant", "exec"), vars(module), made)
-    mutant = made[function.__name__]
-    owner, _, _ = function.__qualname__.rpartition(".")
-    monkeypatch.setattr(vars(module)[owner] if owner else module, function.__name__, mutant)
-    for handlers in (machine._HANDLERS, machine._GROUP_HANDLERS):
-        for kind, handler in handlers.items():
-            if handler is function:
-                monkeypatch.setitem(handlers, kind, mutant)  # type: ignore[arg-type]
+def test_the_bug_is_caught(mutation, caplog):
+    # A KeyError means that the bug corrupted an index of the state machine.
+    assert_caught(
+        mutation, caplog, default=seeds(play_and_fire, SEEDS), failures=(*CHECK_FAILED, KeyError)
+    )

@@ -6,9 +6,6 @@ mistake. The test of its rule must then fail.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-
 import pytest
 
 from tests.clock import test_fitness
@@ -21,64 +18,56 @@ from tests.leader import (
     test_session,
     test_ticker,
 )
-from tests.mutation.test_core import Mutation, put_in
+from tests.mutation.mutant import Mutation, assert_caught
 from tests.planning import test_backfill
 from tests.support.machine import Machine
 from tests.worker import test_lease
 from tocsin.worker._lease import LeaseTable
+from tocsin_node.core.fastpath import transitions
 from tocsin_node.core.rules import backfill
-from tocsin_node.core.store.state import State
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases, LeaseTime
 from tocsin_node.leader.ticker import Ticker
 
-
-@dataclass(frozen=True)
-class Dropped(Mutation):
-    """A rule that is dropped, and the test that must notice."""
-
-    noticed_by: Callable[[], object] = lambda: None
-
-
-DROPPED = (
+MUTATIONS = (
     # -- lease time
-    Dropped(
+    Mutation(
         "a frozen leader counts the whole time as the workers' silence",
         LeaseTime.advance,
         "min(passed_ms, STALL_MS)",
         "passed_ms",
         noticed_by=test_leases.test_a_frozen_leader_does_not_expire_the_world_when_it_wakes,
     ),
-    Dropped(
+    Mutation(
         "leases expire before sockets have been read",
         Leases._advance,
         "self._time.now_ms + PULSE_MS",
         "0",
         noticed_by=test_leases.test_a_lease_at_its_end_gets_a_turn_of_reading_after_a_freeze,
     ),
-    Dropped(
+    Mutation(
         "an assignment that nobody began counts as an attempt",
         Leases._overdue,
         "if live.confirmed:",
         "if True:",
         noticed_by=test_leases.test_an_unacknowledged_assignment_is_released_after_two_seconds,
     ),
-    Dropped(
+    Mutation(
         "an assignment has its whole lease before it is confirmed",
         Leases._on_changes,
         "self._time.now_ms + UNCONFIRMED_MS",
         "self._time.now_ms + 30_000",
         noticed_by=test_leases.test_an_unacknowledged_assignment_is_released_after_two_seconds,
     ),
-    Dropped(
+    Mutation(
         "an assignment is given back before its worker's frames have been read",
         Leases._overdue,
         " or self._is_unread(live)",
         "",
         noticed_by=test_leases.test_nothing_is_given_back_while_the_leader_is_behind_with_reading,
     ),
-    Dropped(
+    Mutation(
         "an assignment counts as received before all of its frames are",
         Dispatcher.credit,
         "not unseen or unseen[0][2] != token",
@@ -86,42 +75,42 @@ DROPPED = (
         noticed_by=test_leases.test_a_grant_in_several_frames_is_confirmed_by_the_last_of_them,
     ),
     # -- who may say what of a lease
-    Dropped(
+    Mutation(
         "a renewal is acknowledged without a round",
         Leases.confirm,
         "await asyncio.shield(self._round)",
         "await asyncio.sleep(0)",
         noticed_by=test_session.test_a_node_that_cannot_confirm_acknowledges_nothing,
     ),
-    Dropped(
+    Mutation(
         "a renewal is acknowledged by a round that was under way when it came",
         Leases.confirm,
         "await asyncio.shield(self._next_round)",
         "await asyncio.shield(self._round)",
         noticed_by=test_leases.test_heartbeats_that_wait_share_one_round_begun_after_they_came,
     ),
-    Dropped(
+    Mutation(
         "a lease whose end is on its way is renewed",
         Leases.renew,
         "or live.ending",
         "",
         noticed_by=test_leases.test_no_renewal_counts_while_an_expiry_is_on_its_way,
     ),
-    Dropped(
+    Mutation(
         "a lease whose end is on its way is said to be kept",
         Leases.holds,
         "and not live.ending",
         "",
         noticed_by=test_session.test_a_lease_whose_release_is_on_its_way_is_not_renewed,
     ),
-    Dropped(
+    Mutation(
         "one worker process speaks for the leases of another",
         Leases.renew,
         "live.instance_id != instance_id",
         "False",
         noticed_by=test_leases.test_a_worker_process_renews_only_its_own_leases,
     ),
-    Dropped(
+    Mutation(
         "what was asked to end is renewed for long",
         Leases._note_cancel,
         "self._time.now_ms + RENEWAL_GRACE_MS",
@@ -129,28 +118,28 @@ DROPPED = (
         noticed_by=test_leases.test_after_a_cancel_renewal_stops_at_the_grace,
     ),
     # -- firing
-    Dropped(
+    Mutation(
         "marks move on while too many runs wait",
         Ticker._room,
         "return room",
         "return 1_000",
         noticed_by=test_ticker.test_while_too_many_runs_wait_marks_stand_still_and_nothing_is_lost,
     ),
-    Dropped(
+    Mutation(
         "a run is given out past one that is ready",
         Dispatcher._pick_ahead,
         "next(self._open_keys(session), None) is None",
         "True",
         noticed_by=test_ahead.test_no_run_is_given_out_past_one_that_is_ready,
     ),
-    Dropped(
+    Mutation(
         "a herd is given out in the order of its names",
         Dispatcher._pick_ahead,
         "> AHEAD_MAX",
         "> 1_000_000",
         noticed_by=test_ahead.test_many_runs_are_given_out_in_their_order,
     ),
-    Dropped(
+    Mutation(
         "of runs that are given out together, one goes beside another of its job",
         Dispatcher._take_alike,
         "not herd.under_way",
@@ -159,23 +148,23 @@ DROPPED = (
             test_dispatcher.test_a_run_of_a_herd_does_not_go_beside_a_more_urgent_one_of_its_job
         ),
     ),
-    Dropped(
+    Mutation(
         "of runs that are given out together, one is no longer wanted",
         Dispatcher._take_alike,
         "name in left",
         "False",
         noticed_by=test_dispatcher.test_a_run_of_a_herd_that_was_cancelled_is_not_given_out,
     ),
-    Dropped(
+    Mutation(
         "what is behind many cancelled runs is forgotten",
         Dispatcher._pass,
         "or self._cut_short",
         "",
         noticed_by=test_dispatcher.test_behind_many_cancelled_runs_a_herd_goes_on,
     ),
-    Dropped(
+    Mutation(
         "jobs that fire together go on with the ledger of one",
-        State.begin_herds,
+        transitions.begin_herds,
         "after.ledger.epoch != SHARED",
         "False",
         noticed_by=lambda: (
@@ -184,14 +173,14 @@ DROPPED = (
             )
         ),
     ),
-    Dropped(
+    Mutation(
         "fires have no share of their own",
         Ticker._propose,
         "reserved=True",
         "reserved=False",
         noticed_by=test_reserved.test_with_a_full_disk_runs_fire_end_expire_and_are_given_back,
     ),
-    Dropped(
+    Mutation(
         "expiries and releases have no share of their own",
         Leases.end,
         "reserved=True",
@@ -199,14 +188,14 @@ DROPPED = (
         noticed_by=test_reserved.test_with_a_full_disk_runs_fire_end_expire_and_are_given_back,
     ),
     # -- who may lead
-    Dropped(
+    Mutation(
         "a node whose clock is off leads",
         NodeFitness.doubts,
         "self._replica.clock.is_outlier(node_id, claims_ms=wall_ms)",
         "False",
         noticed_by=test_fitness.test_a_node_whose_clock_is_off_is_unfit_and_the_others_doubt_it,
     ),
-    Dropped(
+    Mutation(
         "a node with an older zone database leads",
         NodeFitness.doubts,
         "self._is_old(tzdata)",
@@ -214,7 +203,7 @@ DROPPED = (
         noticed_by=test_fitness.test_an_older_zone_database_than_plans_were_made_with_is_unfit,
     ),
     # -- backfills
-    Dropped(
+    Mutation(
         "a backfill runs what ran or was covered",
         backfill.may_run,
         "kept.outcome is Outcome.MISSED or",
@@ -222,28 +211,28 @@ DROPPED = (
         noticed_by=lambda: test_backfill.test_what_ran_or_was_covered_is_left_alone(Machine()),
     ),
     # -- the worker's side
-    Dropped(
+    Mutation(
         "an old assignment is begun",
         LeaseTable.start,
         "now - lease.received <= START_WITHIN",
         "True",
         noticed_by=test_lease.test_an_assignment_may_start_at_once_but_not_when_its_receipt_is_old,
     ),
-    Dropped(
+    Mutation(
         "an assignment goes on unconfirmed",
         LeaseTable.assign,
         "now + CONFIRM_WITHIN - CONFIRM_MARGIN",
         "now + duration",
         noticed_by=test_lease.test_without_confirmation_it_is_lost_before_the_leader_gives_it_away,
     ),
-    Dropped(
+    Mutation(
         "a lost lease is revived by what comes late",
         LeaseTable.drop,
         "self._leases.pop(key, None)",
         "self._leases.get(key)",
         noticed_by=test_lease.test_a_lost_lease_is_not_revived_by_a_late_acknowledgement,
     ),
-    Dropped(
+    Mutation(
         "frames of an older stream renew",
         LeaseTable.new_stream,
         "self._sent.clear()",
@@ -253,8 +242,6 @@ DROPPED = (
 )
 
 
-@pytest.mark.parametrize("dropped", DROPPED, ids=lambda dropped: dropped.name)
-def test_its_test_notices(dropped: Dropped, monkeypatch: pytest.MonkeyPatch) -> None:
-    put_in(dropped, monkeypatch)
-    with pytest.raises((AssertionError, TimeoutError, pytest.fail.Exception)):
-        dropped.noticed_by()
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog)

@@ -19,6 +19,8 @@ from tocsin_node.core.model import (
     adjusted,
 )
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store.history import begin_ledger
+from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.ledger import SPANS_MAX
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
@@ -126,7 +128,7 @@ def test_a_mark_that_moves_without_an_outcome_is_a_hole(m: Machine) -> None:
     m.create()
     m.due()
     job = m.state.jobs[NAME]
-    m.state.put_job(adjusted(job, mark_time_ms=job.mark_time_ms + 20_000))
+    put_job(m.state, adjusted(job, mark_time_ms=job.mark_time_ms + 20_000))
     (fault,) = audited(m).faults
     assert (fault.kind, fault.count) == (FaultKind.HOLE, 2)
 
@@ -238,7 +240,7 @@ def test_what_is_said_to_be_excluded_and_is_not_is_found(m: Machine, reason: str
         else kept
         for kept in ledger.ranges
     ]
-    m.state.begin_ledger(NAME, ledger.floor_ms)
+    begin_ledger(m.state, NAME, ledger.floor_ms)
     m.state.ledger[NAME].spans = ledger.spans
     m.state.ledger[NAME].fill(wrong)
     assert {fault.kind for fault in audited(m).faults} == {FaultKind.EXCLUSION}

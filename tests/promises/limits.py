@@ -22,6 +22,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store.runs import scopes_of
 
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
@@ -63,7 +64,7 @@ async def test_no_limit_is_passed_and_a_change_of_the_leader_lets_nothing_past_i
         """Counts what is held from the runs themselves, after each entry of the log."""
         held: Counter[Scope] = Counter()
         for name in node.state.leases:
-            held.update(node.state.scopes_of(node.state.runs[name]))
+            held.update(scopes_of(node.state, node.state.runs[name]))
         for scope, number in held.items():
             assert number <= most.get(scope, number), f"{scope} holds {number}"
             seen[scope] = max(seen[scope], number)

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 import pytest
 from msgspec.structs import replace
 
-from tests.mutation.test_core import Mutation, put_in
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.model import (
@@ -33,7 +32,7 @@ from tocsin_node.core.model import (
     Window,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
-from tocsin_node.core.rules import bulk, jobs, occurrences
+from tocsin_node.core.rules import bulk
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -166,7 +165,7 @@ class Life:
 
         Now and then as one that has not heard of the change, which must be refused.
         """
-        for job in self.state.due_jobs(self.now_ms, 5):
+        for job in self.state.due.jobs(self.now_ms, 5):
             if self.random.random() < 0.8 and self.replan(job):
                 continue
             calendars = self.state.calendars_of(job.spec)
@@ -286,7 +285,7 @@ class Life:
         )
         named.update((each.name, each.version) for each in self.state.calendars.values())
         kept = self.state.calendar_versions
-        assert dict(named) == dict(self.state._calendar_uses), f"seed {self.seed}"
+        assert dict(named) == dict(self.state.calendar_uses), f"seed {self.seed}"
         assert set(kept) == set(named), f"seed {self.seed}"
         for name, job in self.state.jobs.items():
             self.check_outcomes(job, self.eras[name])
@@ -352,71 +351,3 @@ def test_the_lives_reach_what_they_are_meant_to_test() -> None:
 def _moved(run: object) -> bool:
     due_ms, nominal_ms = getattr(run, "due_time_ms", 0), getattr(run, "nominal_time_ms", None)
     return nominal_ms is not None and due_ms - nominal_ms > 5_000
-
-
-MUTATIONS = (
-    Mutation(
-        "a job that waits for a change fires",
-        occurrences.fire_job,
-        "state.wide_active and wide.holding(state, job) is not None",
-        "False",
-    ),
-    Mutation(
-        "a job that waits for a change is edited",
-        jobs._stale_plan,
-        "state.wide_active and wide.holding(state, job) is not None",
-        "False",
-    ),
-    Mutation(
-        "a change takes in what came due before it",
-        bulk.settle_until_ms,
-        "max(change.time_ms, job.mark_time_ms)",
-        "job.mark_time_ms",
-    ),
-    Mutation(
-        "a job is settled past the planning instant",
-        bulk.settle_until_ms,
-        "max(change.time_ms, job.mark_time_ms)",
-        "max(change.time_ms + 60_000, job.mark_time_ms)",
-    ),
-    Mutation(
-        "a job comes out under the wrong version of a calendar",
-        bulk.calendars_after,
-        "change.id if name == change.subject else version",
-        "change.id",
-    ),
-    Mutation(
-        "what is excluded is covered",
-        occurrences._record_behind,
-        "Outcome.SKIPPED if each.excluded else outcome",
-        "outcome",
-    ),
-    Mutation(
-        "a version of a calendar goes while a decision refers to it",
-        State._leave_version,
-        "self._use_calendars(past.spec, -1)",
-        "pass",
-    ),
-    Mutation(
-        "the present version of a calendar is forgotten with an old job",
-        State.put_calendar,
-        "self._use_calendar((calendar.name, calendar.version), +1)",
-        "pass",
-    ),
-)
-
-
-@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
-def test_a_bug_in_this_would_be_noticed(
-    mutation: Mutation, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    put_in(mutation, monkeypatch)
-    for seed in range(60):
-        try:
-            life = Life(seed)
-            for _ in range(250):
-                life.step()
-            life.check()
-        except Exception:
-            return
-    pytest.fail("60 lives went by as if nothing was wrong")

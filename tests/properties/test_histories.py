@@ -21,6 +21,8 @@ from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.runs import close_books, find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import apply_payloads
 
@@ -51,8 +53,8 @@ def indexes(state: State, *, books: bool = True) -> dict[str, object]:
     sets = ("runs", "pending", "active", "excluding", "done", "failed")
     read = ("runs_by_job", "pending", "active", "excluding")
     numbers = ("scheduled_count", "excluding_count", "held")
-    jobs = sorted(job.name for job in state.due_jobs(2**60, len(state.jobs)))
-    walked = {job.name for part in state.walk_due_jobs(2**60, 3) for job in part}
+    jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
+    walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
     assert sorted(walked) == jobs, "both ways to read what is due find the same"
     going = [run for run in state.runs.values() if run.state not in FINAL_STATES]
     waiting = sorted(run.name for run in going if run.state is not RunState.LEASED)
@@ -64,7 +66,9 @@ def indexes(state: State, *, books: bool = True) -> dict[str, object]:
     found = {
         name: [set(getattr(state, each).get(name, ())) for each in read] for name in state.jobs
     }
-    opened = {name: book for name in state.jobs if books and (book := state.book(name)) is not None}
+    opened = {
+        name: book for name in state.jobs if books and (book := find_book(state, name)) is not None
+    }
     return {
         "read": found,
         "books": {
@@ -125,11 +129,11 @@ def test_nothing_depends_on_what_a_node_was_asked(seed: int) -> None:
         replay([entry], state)
         match chance.randrange(50):
             case 0:
-                state.close_books()
+                close_books(state)
             case 1:
                 state = restore(snapshot(state))
             case number if number < 20 and state.jobs:
-                state.book(chance.choice(list(state.jobs)))
+                find_book(state, chance.choice(list(state.jobs)))
     assert snapshot(state) == snapshot(world.state), f"seed {seed}"
 
 
@@ -167,8 +171,9 @@ def test_large_records_do_not_make_large_chunks() -> None:
     world = play(3)
     job = next(iter(world.state.jobs.values()))
     for number in range(40):
-        world.state.put_job(
-            msgspec.structs.replace(job, name=f"default/big{number}", payload=bytes(200_000))
+        put_job(
+            world.state,
+            msgspec.structs.replace(job, name=f"default/big{number}", payload=bytes(200_000)),
         )
     chunks = list(capture(world.state).chunks())
     assert max(map(len, chunks)) < 1_100_000

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Limits, Overlap, ScopeKind
-from tocsin_node.core.store import ledger, state
+from tocsin_node.core.store import alerts, feed, fences, interning, ledger, requests, state
 from tocsin_node.core.store.book import Book, Finished
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.state import State
@@ -26,16 +26,17 @@ JOBS = [f"default/j{number}" for number in range(6)]
 LIMITS = replace(
     Limits(), runs_per_job=3, finished_runs=30, request_ids=20, ledger_window_ms=600_000
 )
+STORES = (alerts.Alerts, feed.ChangeFeed, fences.Fences, interning.Interner, requests.Requests)
 CONTAINERS = (dict, list, deque, OrderedDict, Due, Finished)
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 def test_memory_is_bounded_at_constant_load(leads: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state, "RECENT_MAX", 50)
-    monkeypatch.setattr(state, "SHARED_MAX", 50)
+    monkeypatch.setattr(feed, "RECENT_MAX", 50)
+    monkeypatch.setattr(interning, "SHARED_MAX", 50)
     monkeypatch.setattr(state, "TERMS_MAX", 5)
     monkeypatch.setattr(state, "RUNS_DROPPED_MAX", 0)
-    monkeypatch.setattr(state, "REQUESTS_DROPPED_MAX", 0)
+    monkeypatch.setattr(requests, "REQUESTS_DROPPED_MAX", 0)
     monkeypatch.setattr(ledger, "RANGES_MAX", 20)
     monkeypatch.setattr(ledger, "SPANS_MAX", 5)
     m = Machine()
@@ -57,8 +58,8 @@ def live(m: Machine, number: int, *, leads: bool) -> None:
     """Ten seconds: fires, a slow run, triggers, failures, an edit, a job that comes and goes."""
     m.now_ms += 10_000
     if leads:
-        m.state.due_jobs(m.now_ms, 100)
-        m.state.next_due_ms()
+        m.state.due.jobs(m.now_ms, 100)
+        m.state.due.next_ms()
     for name in JOBS:
         m.done(m.fire(name))
     for at, name in enumerate(JOBS):
@@ -102,7 +103,7 @@ def passing(m: Machine, name: str, number: int) -> None:
     m.succeed(run, token)
     m.done(c.DeleteGate(m.request(), ScopeKind.QUEUE, queue, 0))
     m.done(c.DeleteJob(m.request(), name, 0, False))
-    m.state.late_jobs(m.now_ms, 100)
+    m.state.alerts.late_jobs(m.now_ms, 100)
 
 
 def weight(one: Any) -> int:
@@ -114,6 +115,11 @@ def weight(one: Any) -> int:
     if isinstance(one, Book):
         return sum(
             len(names) for names in (one.runs, one.pending, one.active, one.done, one.failed)
+        )
+    if isinstance(one, STORES):
+        own = [name for name in type(one).__slots__ if name not in ("_jobs", "_runs")]
+        return sum(weight(getattr(one, name)) for name in own) + (
+            len(one) if isinstance(one, dict) else 0
         )
     if isinstance(one, msgspec.Struct) or not isinstance(one, CONTAINERS):
         return 0

@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules import occurrences
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store.runs import close_books, find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, apply_payloads
@@ -108,9 +109,9 @@ class Twins:
         elif kind < 0.04:
             self.many = restore(snapshot(many))
         elif kind < 0.06:
-            many.close_books()
+            close_books(many)
         elif kind < 0.3:
-            many.book(self.chance.choice(list(many.jobs or ("default/none",))))
+            find_book(many, self.chance.choice(list(many.jobs or ("default/none",))))
 
     def step(self) -> None:
         if self.chance.random() < 0.1:
@@ -118,7 +119,7 @@ class Twins:
         self.now_ms += 10_000
         state = self.single
         paused = [job for job in state.jobs.values() if job.paused]
-        fires = [self.fire(job) for job in (*state.due_jobs(self.now_ms, 100), *paused)]
+        fires = [self.fire(job) for job in (*state.due.jobs(self.now_ms, 100), *paused)]
         again = self.some(fires, 0.2) if self.chance.random() < 0.2 else []
         self.apply([*fires, *again])
         if self.chance.random() < 0.2:
@@ -131,7 +132,7 @@ class Twins:
     def rush(self) -> None:
         """Two runs of each job, from their fires to their ends, in one entry: with one token."""
         now_ms, self.now_ms = self.now_ms, self.now_ms + 20_000
-        due = self.single.due_jobs(now_ms + 10_000, 100)
+        due = self.single.due.jobs(now_ms + 10_000, 100)
         commands: list[c.Command] = []
         for at_ms in (now_ms + 10_000, self.now_ms):
             names: list[str] = []

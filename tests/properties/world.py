@@ -92,7 +92,7 @@ class Era:
 
 def held_in(state: State) -> dict[Scope, int]:
     """How many live leases each scope has that has any."""
-    scopes = [*state._cells._cells, *((ScopeKind.JOB, name) for name in state.jobs)]
+    scopes = [*state.cells._cells, *((ScopeKind.JOB, name) for name in state.jobs)]
     return {scope: count for scope in scopes if (count := state.held_in(scope))}
 
 
@@ -266,7 +266,7 @@ class World:
     def fire(self) -> None:
         batch: list[c.Command] = []
         early_ms = self.random.choice((0,) * 9 + (5_000,))  # of a leader whose clock is ahead
-        for job in self.state.due_jobs(self.now_ms + early_ms, 5):
+        for job in self.state.due.jobs(self.now_ms + early_ms, 5):
             decisions, plan = planner.due(job, self.now_ms + early_ms)
             batch.append(c.Fire(job.name, *self.seen(job), decisions, plan))
         if batch and self.random.random() < 0.1:
@@ -363,7 +363,7 @@ class World:
 
     def raise_alerts(self) -> None:
         """What a leader would raise, and an alert that may not be due."""
-        late = self.state.late_jobs(self.now_ms, 5)
+        late = self.state.alerts.late_jobs(self.now_ms, 5)
         other = self.state.jobs.get(self.job_name())
         jobs = [*late, *([other] if other is not None else [])]
         self.apply(*[c.RaiseAlert(job.name, job.uid) for job in jobs])

@@ -141,10 +141,10 @@ async def test_no_collection_goes_through_names_of_which_there_may_be_a_million(
     noon = Schedule(ScheduleKind.CRON, cron="0 12 * * *")
     for number in range(100):
         await node.create(f"default/{number}", schedules=(noon,))
-    assert len(node.state.due_jobs(2**60, 100)) == 100
+    assert len(node.state.due.jobs(2**60, 100)) == 100
     assert _looked_through("default/0", "r1") == []
     node.replica.restore(capture(node.state).chunks())()
-    assert len(node.replica.state.due_jobs(2**60, 100)) == 100
+    assert len(node.replica.state.due.jobs(2**60, 100)) == 100
     assert _looked_through("default/0", "r1") == []
 
 

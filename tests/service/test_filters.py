@@ -19,6 +19,8 @@ from tocsin_node.core.model import (
     adjusted,
     changed,
 )
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.runs import drop_run, put_run
 from tocsin_node.core.store.state import State
 from tocsin_node.service._filters import job_filter, run_filter
 
@@ -142,15 +144,15 @@ def test_jobs_are_found_by_where_they_stand() -> None:
     spec = replace(SPEC, must_succeed_within_ms=1_000)
     watch = AlertState(0, alert_time_ms=5, alert_index=9)
     job = adjusted(replace(JOB, template=spec, watch=watch), paused=True)
-    state.put_job(job)
-    state.put_run(RUN)
+    put_job(state, job)
+    put_run(state, RUN)
     wanted = job_filter("paused=true alert=true dead_letters=true", Violations())
     assert wanted.matches(job, state)
-    state.put_job(replace(job, watch=AlertState(0, last_success_ms=9)))
-    state.drop_run(RUN.name)
+    put_job(state, replace(job, watch=AlertState(0, last_success_ms=9)))
+    drop_run(state, RUN.name)
     for text in ("alert=true", "dead_letters=true"):
         assert not job_filter(text, Violations()).matches(job, state)
-    assert (len(state.alerted), state.failed_count) == (0, 0)
+    assert (len(state.alerts.raised), state.failed_count) == (0, 0)
 
 
 @pytest.mark.parametrize("text", ["state=FAILED", "paused=yes", "created>2026-01-01", "label.x"])

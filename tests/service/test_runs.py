@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.api import DEADLINE_S, Stubs, config, create, refusal, rid, running
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
-from tocsin_node.core.store import state as state_module
+from tocsin_node.core.store import feed
 from tocsin_node.service import runs as runs_module
 
 
@@ -211,7 +211,7 @@ async def test_every_frame_of_a_long_watch_can_be_resumed_from(
     """Small pieces and frames, cut inside entries and between them: nothing is lost at any cut."""
     monkeypatch.setattr(runs_module, "FRAME_RUNS", 2)
     monkeypatch.setattr(runs_module, "PIECE_RUNS", 5)
-    monkeypatch.setattr(state_module, "RECENT_MAX", recent_max)
+    monkeypatch.setattr(feed, "RECENT_MAX", recent_max)
     async with running(config(tmp_path)) as cluster:
         stubs = cluster.stubs["n1"]
         await create(stubs, overlap_policy=job_pb2.OVERLAP_POLICY_ALLOW)

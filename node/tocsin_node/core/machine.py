@@ -63,7 +63,7 @@ from tocsin_node.core.command import (
     UpdateJob,
     UseSchema,
 )
-from tocsin_node.core.fastpath import usual
+from tocsin_node.core.fastpath import creations, usual
 from tocsin_node.core.model import Restored, Term, TimeBase, release_order
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
@@ -191,7 +191,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,
     ApplyJobs: jobs.apply_jobs,
-    CreateJobs: jobs.create_jobs,
+    CreateJobs: creations.create_jobs,
     SetCalendar: calendars.set_calendar,
     DeleteCalendar: calendars.delete_calendar,
     ReplanJob: jobs.replan_job,

@@ -40,8 +40,12 @@ from tocsin_node.core.model import (
     Term,
     TimeBase,
 )
+from tocsin_node.core.store.history import use_calendar, use_calendars
+from tocsin_node.core.store.interning import SHARED_MAX
+from tocsin_node.core.store.jobs import add_jobs, is_indexed
 from tocsin_node.core.store.ledger import SHARED, Ledger
-from tocsin_node.core.store.state import SHARED_MAX, State
+from tocsin_node.core.store.runs import close_books, index_run, new_book
+from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
 SNAPSHOT_VERSION = 5
@@ -78,7 +82,7 @@ class Captured:
             state.term,
             state.time_ms,
             state.limits,
-            state.request_floor_ms,
+            state.requests.floor_ms,
             state.schema,
             state.incarnation,
             state.restored,
@@ -418,16 +422,16 @@ def restore_chunks(
     state = State(on_names)
     state.index, state.term, state.time_ms = head.index, head.term, head.time_ms
     state.limits = head.limits
-    state.request_floor_ms, state.schema = head.request_floor_ms, head.schema
+    state.requests.floor_ms, state.schema = head.request_floor_ms, head.schema
     state.incarnation, state.restored = head.incarnation, head.restored
     state.base, state.tzdata = head.base, head.tzdata
     decode_section = msgspec.msgpack.Decoder(_Section).decode
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            state.close_books()
+            close_books(state)
             state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
-            state._recent_floor = state.dropped_revision = state.index
+            state.feed.start_after(state.index)
             state.loaded_templates.clear()
             state.loaded_indexed.clear()
             return state
@@ -477,15 +481,15 @@ def _split(data: bytes) -> Iterator[bytes]:
 
 def _load_templates(state: State, templates: list[JobSpec]) -> None:
     first = len(state.loaded_templates)
-    state.loaded_templates += map(state.shared, templates)
+    state.loaded_templates += map(state.interner.template, templates)
     state.loaded_indexed.update(
-        number for number, each in enumerate(templates, first) if state.is_indexed(each)
+        number for number, each in enumerate(templates, first) if is_indexed(each)
     )
 
 
 def _load_jobs(state: State, rows: _Jobs) -> None:
     """As `put_job` for each, by column: most of a start with many jobs is spent here."""
-    times, count = state._times, len(rows.name)
+    times, count = state.interner.times, len(rows.name)
     if len(times) >= SHARED_MAX:
         times.clear()
     share = times.setdefault  # the same object for the same number: they weigh more than it tells
@@ -524,7 +528,7 @@ def _load_jobs(state: State, rows: _Jobs) -> None:
             _each(rows.watch, count),
         )
     )
-    state.add_jobs(rows.name, jobs, indexed=not state.loaded_indexed.isdisjoint(rows.template))
+    add_jobs(state, rows.name, jobs, indexed=not state.loaded_indexed.isdisjoint(rows.template))
     if rows.deleted != [False]:
         state.tombstones.update((job.name, None) for job in jobs if job.deleted)
 
@@ -556,7 +560,7 @@ def _sums(bases: list[int], since: list[int]) -> list[int]:
 def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
     name, version, spec = row
     state.versions[name, version] = PastVersion(spec, 0)  # until those that refer to it are loaded
-    state._use_calendars(spec, +1)
+    use_calendars(state, spec, +1)
 
 
 def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
@@ -583,16 +587,16 @@ def _load_runs(state: State, rows: _Runs) -> None:
     rows.job[:] = [job.name for job in jobs]  # the same object
     for run, job in zip(rows.each(), jobs, strict=True):
         state.runs[run.name] = run
-        book = state.books.get(job.name) or state._open_book(job.name)
+        book = state.books.get(job.name) or new_book(state, job.name)
         book.enter(run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
         if run.state not in FINAL_STATES:
-            state._index_run(run)
+            index_run(state, run)
 
 
 def _load_finished(state: State, name: str) -> None:
-    state._index_run(state.runs[name])
+    index_run(state, state.runs[name])
 
 
 def _load_requests(state: State, rows: _Requests) -> None:
@@ -602,8 +606,7 @@ def _load_requests(state: State, rows: _Requests) -> None:
     indexes = _each(list(map(share, rows.index, rows.index)), count)
     times = _each(list(map(share, rows.time_ms, rows.time_ms)), count)
     requests = map(Request, rows.digest, rows.subject, indexes, times)
-    state.requests.update(zip(rows.id, requests, strict=True))
-    state._request_ids.extend(rows.id)
+    state.requests.load(rows.id, requests)
 
 
 def _load_term(state: State, term: Term) -> None:
@@ -611,12 +614,12 @@ def _load_term(state: State, term: Term) -> None:
 
 
 def _load_fence(state: State, fence: Fence) -> None:
-    state.put_fence(fence)
+    state.fences.put(fence)
 
 
 def _load_calendar(state: State, calendar: Calendar) -> None:
     state.calendars[calendar.name] = calendar
-    state._use_calendar((calendar.name, calendar.version), +1)
+    use_calendar(state, (calendar.name, calendar.version), +1)
 
 
 def _load_calendar_version(state: State, row: tuple[str, int, CalendarSpec]) -> None:

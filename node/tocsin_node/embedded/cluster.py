@@ -365,7 +365,7 @@ class EmbeddedCluster:
         now_ms = self.wall_ms()
         instants = [
             _next_due_ms(state, now_ms),
-            state.next_alert_ms(),
+            state.alerts.next_ms(),
             server.group.dispatcher.permit_time_ms,
         ]
         for name in state.waiting:
@@ -385,7 +385,7 @@ class EmbeddedCluster:
         """
         server = self._leader()
         state, now_ms = server.group.replica.state, self.wall_ms()
-        is_due = bool(state.due_jobs(now_ms, 1))
+        is_due = bool(state.due.jobs(now_ms, 1))
         waits = bool(self._attempts) and any(
             state.runs[name].ready_time_ms <= now_ms for name in state.waiting
         )
@@ -401,11 +401,11 @@ class EmbeddedCluster:
 
 def _next_due_ms(state: State, now_ms: int) -> int | None:
     """The next instant after now at which a job is due, or an earlier one to look again."""
-    second_ms = state.next_due_ms()
+    second_ms = state.due.next_ms()
     if second_ms is None or second_ms > now_ms:
         return second_ms
     # Jobs are kept by the second they are due in, and this one has begun.
-    found = state.due_jobs(now_ms + SECOND_MS, JOBS_LOOKED_AT)
+    found = state.due.jobs(now_ms + SECOND_MS, JOBS_LOOKED_AT)
     later = (job.due_time_ms for job in found if job.due_time_ms and job.due_time_ms > now_ms)
     return min([*later, now_ms + SECOND_MS])
 

@@ -14,7 +14,7 @@ from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules.backfill import Order
-from tocsin_node.leader.loop import RETRY_MS, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece
 from tocsin_node.replica import Changes, Replica
 
@@ -25,26 +25,13 @@ _MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.BLOCKED, Rea
 log = logging.getLogger(__name__)
 
 
-class Backfills:
+class Backfills(LeaderLoop):
     """The backfills of one replica while its node leads."""
 
     def __init__(self, replica: Replica) -> None:
+        super().__init__("backfills")
         self._replica = replica
-        self._wake = Wake()
-        self._loop: asyncio.Task[None] | None = None
         replica.subscribe(self._on_changes)
-
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
-        self._loop = asyncio.ensure_future(repeat(self._pass, "backfills"))
-
-    async def stop(self) -> None:
-        """Ends at once; what is on its way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     def _on_changes(self, changes: Changes) -> None:
         # Also a run that ended, or a job that was deleted.

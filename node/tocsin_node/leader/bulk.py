@@ -22,7 +22,7 @@ from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import bulk
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
 
@@ -55,7 +55,7 @@ class Walk:
         self.weight = weight
 
 
-class Wide:
+class Wide(LeaderLoop):
     """The wide changes of one replica while its node leads, the oldest first.
 
     Args:
@@ -66,28 +66,17 @@ class Wide:
     def __init__(
         self, replica: Replica, *, may_plan_zones: Callable[[], bool] = lambda: True
     ) -> None:
+        super().__init__("bulk operations")
         self._replica = replica
         self._may_plan_zones = may_plan_zones
-        self._wake = Wake()
-        self._loop: asyncio.Task[None] | None = None
         self._walked = 0  # id of the change whose names are being walked through
         self._names: Iterator[str] = iter(())
         self._cursor = ""  # all up to here are dealt with, and the log does not say so yet
         replica.subscribe(self._on_changes)
 
-    def start(self, term: int) -> None:
+    def _on_start(self) -> None:
         """Goes on with what the state says is not over."""
-        assert self._loop is None, f"term {term} began before the last one was over"
         self._walked = 0
-        self._loop = asyncio.ensure_future(repeat(self._pass, "wide changes"))
-
-    async def stop(self) -> None:
-        """Ends at once; a piece that is on its way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and changes.wide:

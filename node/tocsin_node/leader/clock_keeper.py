@@ -7,12 +7,11 @@ last, or is followed forward, or an operator trusts one node. Refuses to keep ti
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 from tocsin_node.core.command import ClockBase
 from tocsin_node.fitness import NodeFitness
-from tocsin_node.leader.loop import Wake, repeat
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
 LOOK_MS = 1_000
@@ -22,31 +21,21 @@ LOOKS_BEFORE_ALARM = 3
 log = logging.getLogger(__name__)
 
 
-class ClockKeeper:
+class ClockKeeper(LeaderLoop):
     """Watches the clock of one replica while its node leads."""
 
     def __init__(self, replica: Replica, standing: NodeFitness) -> None:
+        super().__init__("clock keeper")
         self._replica = replica
         self._standing = standing
-        self._wake = Wake()
-        self._loop: asyncio.Task[None] | None = None
         self._logged = ("", "", 0)  # what the log of this term says: source, node, set forward
         self._seen: dict[str, int] = {}  # alarms, and at how many looks in a row
 
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
+    def _on_start(self) -> None:
         base, clock = self._replica.state.base, self._replica.clock
         source = "" if base is None else base.source
         self._logged = (source, "", clock.stepped_ms)
         self._seen.clear()
-        self._loop = asyncio.ensure_future(repeat(self._pass, "clock keeper"))
-
-    async def stop(self) -> None:
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     async def _pass(self) -> None:
         clock = self._replica.clock

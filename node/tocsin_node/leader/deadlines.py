@@ -16,7 +16,7 @@ from itertools import islice
 from tocsin_node.core.command import Lapse
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 
@@ -29,42 +29,27 @@ _MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE})
 log = logging.getLogger(__name__)
 
 
-class Deadlines:
+class Deadlines(LeaderLoop):
     """The start deadlines of one replica's runs while its node leads."""
 
     def __init__(self, replica: Replica) -> None:
+        super().__init__("deadlines")
         self._replica = replica
-        self._wake = Wake()
-        self._tasks = Tasks()
-        self._loop: asyncio.Task[None] | None = None
         self._due: list[tuple[int, str]] = []  # heap; may hold runs that have started
         self._inherited: Iterator[str] | None = None  # waiting since before this leader
         self._ending: set[str] = set()  # runs whose end is on its way; asked, never walked through
         replica.subscribe(self._on_changes)
 
-    def start(self, term: int) -> None:
+    def _on_start(self) -> None:
         """Begins with the runs that wait in the state."""
-        assert self._loop is None, f"term {term} began before the last one was over"
         self._due.clear()
         self._ending.clear()
         # Runs of herds have no deadline. Looked at in slices; a run that changes before its turn
         # comes is watched for its change.
         self._inherited = iter(list(self._replica.state.waiting.books))
-        self._loop = asyncio.ensure_future(repeat(self._pass, "deadlines"))
 
-    async def stop(self) -> None:
-        """Ends at once; what is on its way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
-        await self._tasks.cancel()
+    async def _clean_up(self) -> None:
         self._inherited = None
-
-    def look(self) -> None:
-        """Looks at once: the clock was set, and no timer says so."""
-        self._wake.set()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None:

@@ -6,7 +6,6 @@ here in slices. What is left to do follows from the state, so the next leader go
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from itertools import islice
 
@@ -14,32 +13,19 @@ from tocsin_node.core.command import CancelDeleted
 from tocsin_node.core.model import FINAL_STATES, Job
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.jobs import DELETED_RUNS_MAX
-from tocsin_node.leader.loop import Wake, repeat
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 log = logging.getLogger(__name__)
 
 
-class JobCleaner:
+class JobCleaner(LeaderLoop):
     """The deleted jobs of one replica while its node leads."""
 
     def __init__(self, replica: Replica) -> None:
+        super().__init__("job cleaner")
         self._replica = replica
-        self._wake = Wake()
-        self._loop: asyncio.Task[None] | None = None
         replica.subscribe(self._on_changes)
-
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
-        self._loop = asyncio.ensure_future(repeat(self._pass, "undertaker"))
-
-    async def stop(self) -> None:
-        """Ends at once; what is on its way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and changes.jobs and self._replica.state.tombstones:

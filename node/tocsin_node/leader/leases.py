@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from tocsin_node.clock import ClusterClock
 from tocsin_node.core.command import Expire, LeaseUsed, Release
 from tocsin_node.core.result import Rejected, Result
-from tocsin_node.leader.loop import RETRY_MS, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 
@@ -129,10 +129,11 @@ class LeaseTime:
         self._looked_ms = self._clock.elapsed_ms()
 
 
-class Leases:
+class Leases(LeaderLoop):
     """The live leases of one replica while its node leads."""
 
     def __init__(self, replica: Replica) -> None:
+        super().__init__("leases")
         self._replica = replica
         self._time = LeaseTime(replica.clock)
         self._calm_ms = 0  # nothing expires before this instant of lease time
@@ -143,16 +144,12 @@ class Leases:
         self._agenda = _Agenda()
         self._renewed: dict[str, int] = {}  # token by run: to be logged before they are told so
         self._renewals: asyncio.Future[None] | None = None  # logs some of them
-        self._wake = Wake()
-        self._tasks = Tasks()
-        self._loop: asyncio.Task[None] | None = None
         self._round: asyncio.Future[None] | None = None  # confirms leadership at this moment
         self._next_round: asyncio.Future[None] | None = None
         replica.subscribe(self._on_changes)
 
-    def start(self, term: int) -> None:
+    def _on_start(self) -> None:
         """Continues each lease of the state with its duration, less what was logged as used."""
-        assert self._loop is None, f"term {term} began before the last one was over"
         self._live.clear()
         self._granted.clear()
         self._heard_ms.clear()
@@ -162,16 +159,8 @@ class Leases:
         self._calm_ms = self._time.now_ms
         # Watched in slices; who asks for one of them before its turn comes finds it watched.
         self._inherited = dict(self._replica.state.leases)
-        self._loop = asyncio.ensure_future(repeat(self._pass, "leases"))
 
-    async def stop(self) -> None:
-        """Ends at once; no renewal is acknowledged after it."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
-        await self._tasks.cancel()
+    async def _clean_up(self) -> None:
         if self._renewals is not None:
             self._renewals.cancel()
             await asyncio.gather(self._renewals, return_exceptions=True)

@@ -1,14 +1,12 @@
-"""How a leader loop sleeps: until somebody wakes it, or until an instant it named.
-
-Owns the waiting and what happens when a pass fails. Refuses to know what a pass does.
-"""
+"""The base class of the loops that run while a node leads, with their timers and tasks."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable
 
 from tocsin_node.raft.errors import RaftError
 
@@ -18,6 +16,67 @@ RETRY_MS = 200  # after the Raft layer refused or left an outcome open
 AFTER_BUG_MS = 1_000
 
 log = logging.getLogger(__name__)
+
+
+class LeaderLoop(ABC):
+    """Repeats `_pass` from `start` until `stop`, once for each term in which the node leads.
+
+    A failed pass is logged and retried, so each pass must begin from the replicated state.
+
+    Args:
+        name: identifies the loop in log messages.
+        wake_after_task: wake the loop when one of its tasks ends, for loops that limit their tasks.
+    """
+
+    def __init__(self, name: str, *, wake_after_task: bool = False) -> None:
+        self._name = name
+        self._wake = Wake()
+        self._tasks = Tasks(self._wake if wake_after_task else None)
+        self._loop: asyncio.Task[None] | None = None  # None while stopped
+
+    def start(self, term: int) -> None:
+        assert self._loop is None, f"{self._name}: term {term} started before the last one stopped"
+        self._on_start()
+        self._loop = asyncio.ensure_future(self._run())
+
+    async def stop(self) -> None:
+        """Cancels the loop and its tasks. Commands already proposed may still be applied."""
+        if self._loop is None:
+            return
+        loop, self._loop = self._loop, None
+        self._on_stop()
+        loop.cancel()
+        await asyncio.gather(loop, return_exceptions=True)
+        await self._tasks.cancel()
+        await self._clean_up()
+
+    def look(self) -> None:
+        """Wakes the loop now, for example after the clock was set."""
+        self._wake.set()
+
+    @abstractmethod
+    async def _pass(self) -> None:
+        """Does a bounded amount of work, or waits until there may be some."""
+
+    def _on_start(self) -> None:  # noqa: B027 -- optional hook
+        """Prepares a term, before its first pass."""
+
+    def _on_stop(self) -> None:  # noqa: B027 -- optional hook
+        """Runs as soon as the term ends, before anything is cancelled."""
+
+    async def _clean_up(self) -> None:  # noqa: B027 -- optional hook
+        """Releases what the term used, after the loop and its tasks have ended."""
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self._pass()
+            except RaftError as error:
+                log.info("%s: %s; retrying", self._name, error)
+                await asyncio.sleep(RETRY_MS / 1_000)
+            except Exception:
+                log.exception("%s: internal error; retrying", self._name)
+                await asyncio.sleep(AFTER_BUG_MS / 1_000)
 
 
 class Wake:
@@ -41,19 +100,6 @@ class Wake:
             if timer is not None:
                 timer.cancel()
         self._event.clear()
-
-
-async def repeat(one_pass: Callable[[], Awaitable[None]], name: str) -> None:
-    """Runs passes until cancelled. A pass that fails is repeated: each begins from the state."""
-    while True:
-        try:
-            await one_pass()
-        except RaftError as error:
-            log.info("%s: %s; trying again", name, error)
-            await asyncio.sleep(RETRY_MS / 1_000)
-        except Exception:
-            log.exception("%s: a pass failed, which is a bug; trying again", name)
-            await asyncio.sleep(AFTER_BUG_MS / 1_000)
 
 
 class Tasks:
@@ -93,4 +139,4 @@ async def _logged(work: Awaitable[None], name: str) -> None:
     try:
         await work
     except Exception:
-        log.exception("%s failed, which is a bug", name)
+        log.exception("%s failed with an internal error", name)

@@ -23,7 +23,7 @@ from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job, Phase
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
@@ -42,7 +42,7 @@ Step = Fires | ReplanJob | ReplanZones
 log = logging.getLogger(__name__)
 
 
-class Ticker:
+class Ticker(LeaderLoop):
     """Fires the jobs of one replica while its node leads.
 
     Args:
@@ -58,12 +58,10 @@ class Ticker:
         proposer: Proposer | None = None,
         may_plan_zones: Callable[[], bool] = lambda: True,
     ) -> None:
+        super().__init__("ticker", wake_after_task=True)
         self._replica = replica
         self._proposer = proposer or replica
         self._may_plan_zones = may_plan_zones
-        self._wake = Wake()
-        self._tasks = Tasks(self._wake)
-        self._loop: asyncio.Task[None] | None = None
         self._backlog: deque[Job] = deque()
         self._edited = False  # some job, since the backlog was read; else only fires change them
         self._in_flight: set[str] = set()  # jobs with a decision on its way; asked, never walked
@@ -73,28 +71,13 @@ class Ticker:
         self._full = False  # as many runs are waiting as may
         replica.subscribe(self._on_changes)
 
-    def start(self, term: int) -> None:
+    def _on_start(self) -> None:
         """Begins to fire, each job from its mark."""
-        assert self._loop is None, f"term {term} began before the last one was over"
         self._backlog.clear()
         self._in_flight.clear()
         self._unplannable.clear()
         self._zones_told = False
         self._full = False
-        self._loop = asyncio.ensure_future(repeat(self._pass, "ticker"))
-
-    async def stop(self) -> None:
-        """Ends at once; decisions that are on their way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
-        await self._tasks.cancel()
-
-    def look(self) -> None:
-        """Looks at once: the clock was set, and no timer says so."""
-        self._wake.set()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and (changes.jobs or (self._full and changes.runs)):
@@ -146,13 +129,13 @@ class Ticker:
         state, in_flight, self._edited = self._replica.state, self._in_flight, False
         if not self._unplannable:
             self._look_ms = now_ms = self._replica.clock.now_ms()
-            due = state.due_jobs(now_ms, BACKLOG_MAX + len(in_flight))
+            due = state.due.jobs(now_ms, BACKLOG_MAX + len(in_flight))
             self._backlog.extend([job for job in due if job.name not in in_flight])
             return
         await asyncio.sleep(len(self._unplannable) // BACKLOG_MAX * CROWDED_MS / 1_000)
         now_ms = self._replica.clock.now_ms()
         self._look_ms = now_ms + SECOND_MS
-        for part in state.walk_due_jobs(now_ms + SECOND_MS, WALK_STEP):
+        for part in state.due.walk(now_ms + SECOND_MS, WALK_STEP):
             for job in filter(self._may_plan, part):
                 assert job.due_time_ms is not None, f"{job.name} is due and never due"
                 if job.due_time_ms <= now_ms:
@@ -287,7 +270,7 @@ class Ticker:
     def _sleep_ms(self) -> int | None:
         """How long nothing can come due; None: until a job changes."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        second_ms = state.next_due_ms()
+        second_ms = state.due.next_ms()
         if second_ms is None:
             return None
         if self._unplannable:
@@ -296,7 +279,7 @@ class Ticker:
             return min(second_ms - now_ms, SLEEP_MS_MAX)
         # Jobs are kept by the second they are due in, and this one has begun. Those that are due
         # already are on their way, and wake the loop when they are done.
-        found = state.due_jobs(now_ms + SECOND_MS, BACKLOG_MAX)
+        found = state.due.jobs(now_ms + SECOND_MS, BACKLOG_MAX)
         later_ms = [
             job.due_time_ms - now_ms
             for job in found

@@ -12,7 +12,7 @@ import asyncio
 import logging
 
 from tocsin_node.core.command import SCHEMA, UseSchema
-from tocsin_node.leader.loop import repeat
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
 LOOK_S = 1.0  # between two looks while a member is behind, or was not heard yet
@@ -20,28 +20,17 @@ LOOK_S = 1.0  # between two looks while a member is behind, or was not heard yet
 log = logging.getLogger(__name__)
 
 
-class Upgrade:
+class Upgrade(LeaderLoop):
     """Runs only until the cluster uses all that this release knows."""
 
     def __init__(self, replica: Replica, *, schema: int = SCHEMA) -> None:
+        super().__init__("upgrade")
         self._replica = replica
         self._schema = schema  # what this node understands
-        self._loop: asyncio.Task[None] | None = None
-
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
-        self._loop = asyncio.ensure_future(self._run())
-
-    async def stop(self) -> None:
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     async def _run(self) -> None:
         if self._replica.state.schema < self._schema:
-            await repeat(self._pass, "upgrade")
+            await super()._run()
 
     async def _pass(self) -> None:
         level = self._understood()

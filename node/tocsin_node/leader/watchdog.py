@@ -13,7 +13,7 @@ import logging
 from tocsin_node.core.command import RaiseAlert
 from tocsin_node.core.model import RunState
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.leader.loop import SLEEP_MS_MAX, Wake, repeat
+from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000
@@ -23,34 +23,19 @@ NOT_DUE_MS = 50  # the entry was stamped before the look: hardly ever, and soon 
 log = logging.getLogger(__name__)
 
 
-class Watchdog:
+class Watchdog(LeaderLoop):
     """The dead-man's switches of one replica while its node leads."""
 
     def __init__(self, replica: Replica) -> None:
+        super().__init__("watchdog")
         self._replica = replica
-        self._wake = Wake()
-        self._loop: asyncio.Task[None] | None = None
         self._alerted: dict[str, None] = {}  # jobs of whose alert's end nobody has told
         self._dropped: dict[str, int] = {}  # events that were dropped when the log told of it
         replica.subscribe(self._on_changes)
 
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
-        self._alerted = dict.fromkeys(self._replica.state.alerted)
+    def _on_start(self) -> None:
+        self._alerted = dict.fromkeys(self._replica.state.alerts.raised)
         self._dropped.clear()
-        self._loop = asyncio.ensure_future(repeat(self._pass, "watchdog"))
-
-    async def stop(self) -> None:
-        """Ends at once; an alert that is on its way may still be raised."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
-
-    def look(self) -> None:
-        """Looks at once: the clock was set, and no timer says so."""
-        self._wake.set()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is None:
@@ -58,7 +43,7 @@ class Watchdog:
         if changes.jobs:
             self._wake.set()
             state = self._replica.state
-            if state.alerted or self._alerted:
+            if state.alerts.raised or self._alerted:
                 self._tell_of_ends(changes)
             if state.dropped_events:
                 self._tell_of_dropped(changes)
@@ -77,7 +62,7 @@ class Watchdog:
 
     def _tell_of_ends(self, changes: Changes) -> None:
         """Logs the alerts that are over."""
-        jobs, alerted = self._replica.state.jobs, self._replica.state.alerted
+        jobs, alerted = self._replica.state.jobs, self._replica.state.alerts.raised
         for name in changes.jobs:
             if name in alerted:
                 self._alerted[name] = None
@@ -101,9 +86,9 @@ class Watchdog:
     async def _pass(self) -> None:
         """Raises what is due now, or sleeps until something may be."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        late = state.late_jobs(now_ms, BATCH_MAX)
+        late = state.alerts.late_jobs(now_ms, BATCH_MAX)
         if not late:
-            next_ms = state.next_alert_ms()
+            next_ms = state.alerts.next_ms()
             # Cluster time may be set forward, and no timer tells.
             await self._wake.wait(None if next_ms is None else min(next_ms - now_ms, SLEEP_MS_MAX))
             return

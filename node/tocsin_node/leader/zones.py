@@ -15,7 +15,7 @@ from tocsin_node import gc_tuning
 from tocsin_node.core.command import SetZones
 from tocsin_node.core.model import CalendarSpec, JobSpec, ZoneRules
 from tocsin_node.core.rules import zones
-from tocsin_node.leader.loop import repeat
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Replica
 from tocsin_node.schedule import ZoneDatabase
 
@@ -24,26 +24,15 @@ SCAN_JOBS = 2_000  # looked at between two turns of the event loop
 COMMAND_BYTES = 32 * 1024  # of rules in one command, unless those of one zone are more
 
 
-class ZoneKeeper:
+class ZoneKeeper(LeaderLoop):
     """Args:
     database: what is installed on this node.
     """
 
     def __init__(self, replica: Replica, database: ZoneDatabase) -> None:
+        super().__init__("zones")
         self._replica = replica
         self.database = database
-        self._loop: asyncio.Task[None] | None = None
-
-    def start(self, term: int) -> None:
-        assert self._loop is None, f"term {term} began before the last one was over"
-        self._loop = asyncio.ensure_future(self._run())
-
-    async def stop(self) -> None:
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
 
     async def know(
         self,
@@ -74,13 +63,9 @@ class ZoneKeeper:
     async def _run(self) -> None:
         while self._replica.state.schema < SetZones.schema:  # noqa: ASYNC110 -- as in upgrade.py
             await asyncio.sleep(LOOK_S)
-        task = asyncio.ensure_future(repeat(self._look_once, "zones"))
-        try:
-            await task
-        finally:
-            task.cancel()
+        await super()._run()
 
-    async def _look_once(self) -> None:
+    async def _pass(self) -> None:
         """Finds what was planned before rules were kept; then there is nothing more to look for."""
         state = self._replica.state
         jobs = list(state.jobs.values())

@@ -311,12 +311,12 @@ class RunService:
                 "the cluster was restored from a backup since: list, then watch from there",
                 detail={"oldest_revision": str(state.restored.index)},
             )
-        if 0 < revision < state.dropped_revision:
+        if 0 < revision < state.feed.dropped_revision:
             # What was dropped may have ended, or begun, without this watch having heard of it.
             raise RequestError(
                 "REVISION_COMPACTED",
                 "runs that changed since are no longer kept: list, then watch from there",
-                detail={"oldest_revision": str(state.dropped_revision)},
+                detail={"oldest_revision": str(state.feed.dropped_revision)},
             )
 
     async def _frames(self, watch: _Watch) -> AsyncIterator[run_pb2.WatchRunsResponse]:
@@ -353,7 +353,7 @@ class RunService:
         state = self._replica.state
         pace = self._slices.begin()
         until = state.index
-        piece = state.changed_after(watch.revision, PIECE_RUNS)
+        piece = state.feed.changed_after(watch.revision, PIECE_RUNS)
         if piece is None:
             piece, until = await self._changed_long_ago(watch, pace)
         if not piece:
@@ -385,7 +385,7 @@ class RunService:
             yield frame
 
     async def _changed_long_ago(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
-        """As `State.changed_after`, for what it does not know any more; and up to which revision.
+        """As `feed.changed_after`, for what it does not know any more; and up to which revision.
 
         All runs are gone through once, and what is found is kept for the next pieces.
         """

@@ -14,25 +14,42 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
 from tocsin_node.core.model import Job, JobSpec, Phase
-from tocsin_node.core.rules import alerts, zones
-from tocsin_node.core.store.state import SHARED_MAX, State, count_namespaces
+from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules import alerts, checks, zones
+from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
+from tocsin_node.core.store.interning import SHARED_MAX
+from tocsin_node.core.store.jobs import add_jobs, count_namespaces, is_indexed
+from tocsin_node.core.store.state import State
 
 _NO_REQUEST = RequestKey("", b"")  # of each job: the batch has one for all
 
 _T = TypeVar("_T")
 
 
+def create_jobs(state: State, command: CreateJobs) -> Result:
+    """As `apply_jobs`; if all were created it yields no more than the text that says so."""
+    if (known := known_batch(state, command.request)) is not None:
+        return known
+    if create_all(state, command):
+        text = f"{len(command.names)}{CREATED}"
+        checks.remember(state, command.request, text)
+        return Applied(text)
+    results = tuple(create_job(state, each) for each in singles(state, command))
+    checks.remember(state, command.request, outcomes(results))
+    return Applied(results)
+
+
 def create_all(state: State, command: CreateJobs) -> bool:
     """Stores the jobs, if that takes no more than this; False: nothing was done."""
     names, count = command.names, len(command.names)
-    templates = list(map(state.written, command.definitions))
+    templates = list(map(state.interner.decoded, command.definitions))
     plain = _are_plain(state, templates)
     if not _has_room(state, names):
         return False
     if not plain and any(_is_special(state, each) for each in templates):
         return False
     index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
-    next_times = [state.shared_time(each) for each in command.next_times_ms]
+    next_times = [state.interner.time(each) for each in command.next_times_ms]
     watches = [None if plain else alerts.begun(each, now_ms=now_ms) for each in templates]
     numbers = _each(command.numbers, count)
     planned = [next_times[number] for number in numbers]
@@ -51,7 +68,7 @@ def create_all(state: State, command: CreateJobs) -> bool:
             [watches[number] for number in numbers],
         )
     )
-    state.add_jobs(names, jobs, indexed=not plain and any(map(state.is_indexed, templates)))
+    add_jobs(state, names, jobs, indexed=not plain and any(map(is_indexed, templates)))
     state.changed_jobs.update(zip(names, jobs, strict=True))
     return True
 
@@ -59,7 +76,7 @@ def create_all(state: State, command: CreateJobs) -> bool:
 def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
     """The same jobs one by one."""
     names, count = command.names, len(command.names)
-    templates = [state.written(each) for each in command.definitions]
+    templates = [state.interner.decoded(each) for each in command.definitions]
     numbers = _each(command.numbers, count)
     planned = [command.next_times_ms[number] for number in numbers]
     due_times = _due_times(planned, command.delays_ms)
@@ -95,7 +112,7 @@ def _are_plain(state: State, templates: list[JobSpec]) -> bool:
         state.plain = dict(state.zones), known
     for template in templates:
         if id(template) not in known:
-            if _is_special(state, template) or state.is_indexed(template):
+            if _is_special(state, template) or is_indexed(template):
                 return False
             known[id(template)] = template  # which keeps its id from being another's
     return True

@@ -1,7 +1,7 @@
 """The usual course of a run, for many at a time: fired, granted, succeeded.
 
 A thousand runs that are due at midnight differ in their names. What runs.py asks of each anew is
-asked here once for all, or once for those that are alike, and what state.py keeps of a run changes
+asked here once for all, or once for those that are alike, and what the store keeps of a run changes
 in one step. A group is taken in stretches: of runs that are of herds (herd.py), or whose job has a
 book. Owns no rule: a run of which there is more to say (a limit, a deadline, an overlap, a
 dependant, a stale report) is handed back to `one`, which is what a single command calls. Random
@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from msgspec.structs import replace
 
 from tocsin_node.core.batch import Fires, Grants, Successes
+from tocsin_node.core.fastpath.transitions import begin_herds, begin_runs, end_runs, hold_runs
 from tocsin_node.core.model import (
     Job,
     Lease,
@@ -31,6 +32,7 @@ from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.occurrences import beginning
 from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.herd import Herd, Needs
+from tocsin_node.core.store.runs import close_book, find_book
 from tocsin_node.core.store.state import State
 
 STRETCH_MAX = 250  # runs that are taken together
@@ -91,7 +93,7 @@ def _fire_herds(state: State, group: Fires, at: int, origin: Origin, stage: Stag
     ):
         job = found_job
         if job is not None and books and job.name in books:
-            job = state.close_book(job)
+            job = close_book(state, job)
         if job is None:
             break
         if job.phase is not before:
@@ -109,7 +111,7 @@ def _fire_herds(state: State, group: Fires, at: int, origin: Origin, stage: Stag
         found.append(job)
         needs.append(needed)
     if found:
-        state.begin_herds(found, needs, group.plan, origin, stage)
+        begin_herds(state, found, needs, group.plan, origin=origin, stage=stage)
     return [_DONE] * len(found)
 
 
@@ -157,7 +159,7 @@ def _fire_others(state: State, group: Fires, at: int, origin: Origin, stage: Sta
     turned: list[Book | None] = []
     runs, last_part = state.runs, f"/{utc_name(origin.nominal_time_ms or 0)}"
     for job in _due_jobs(state, group, at):
-        template, book = job.template, state.book(job.name)
+        template, book = job.template, find_book(state, job.name)
         if (
             template.max_runs
             or template.start_deadline_ms is not None
@@ -173,7 +175,7 @@ def _fire_others(state: State, group: Fires, at: int, origin: Origin, stage: Sta
         found.append(job)
         turned.append(book)
     if found:
-        state.begin_runs(found, turned, group.plan, origin, stage)
+        begin_runs(state, found, turned, group.plan, origin=origin, stage=stage)
     return [_DONE] * len(found)
 
 
@@ -232,7 +234,7 @@ def _grant_alike(state: State, group: Grants, at: int, stages: _Stages) -> list[
             books[run.name] = book
         granted[run.name] = replace(run, stage=after)
     if granted:
-        state.hold_runs(granted, books)
+        hold_runs(state, granted, books)
     return list(map(Applied, granted.values()))
 
 
@@ -293,7 +295,7 @@ def _succeed_alike(
             books[run.name] = book
         ended[run.name] = replace(run, stage=after, result=result)
     if ended:
-        state.end_runs(ended, books)
+        end_runs(state, ended, books)
     return list(map(Applied, ended.values()))
 
 

@@ -13,6 +13,7 @@ from tocsin_node.core.command import RaiseAlert
 from tocsin_node.core.model import AlertState, Job, JobSpec, Run, RunState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import notifications
+from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.state import State
 
 
@@ -35,7 +36,7 @@ def set_back(state: State, run: Run) -> None:
         watch = AlertState(job.watch.from_ms, last_success_ms=state.time_ms)
         if job.watch.alert_time_ms is not None and state.subscriptions:
             notifications.alert_cleared(state, run)
-        state.put_job(replace(job, watch=watch))
+        put_job(state, replace(job, watch=watch))
 
 
 def raise_alert(state: State, command: RaiseAlert) -> Result:
@@ -50,7 +51,7 @@ def raise_alert(state: State, command: RaiseAlert) -> Result:
         return Rejected(Reason.NOT_DUE, f"job {job.name} may still succeed in time")
     watch = replace(job.watch, alert_time_ms=state.time_ms, alert_index=state.index)
     job = replace(job, watch=watch)
-    state.put_job(job)
+    put_job(state, job)
     if state.subscriptions:
         notifications.alert_raised(state, job)
     return Applied(job)

@@ -34,6 +34,8 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, checks, runs
 from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.history import divide_range
+from tocsin_node.core.store.runs import find_book, put_run
 from tocsin_node.core.store.state import State
 
 BACKFILLS_MAX = 100  # that go on at once, in the cluster
@@ -90,7 +92,7 @@ def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | No
 
 def unfinished(state: State, name: str) -> list[str]:
     """The runs of backfills of a job that are not over."""
-    book = state.book(name)
+    book = find_book(state, name)
     if book is None:
         return []
     return [run for run in (*book.pending, *book.active) if state.runs[run].cause is Cause.BACKFILL]
@@ -152,7 +154,7 @@ def divide(state: State, name: str, command: BackfillRuns) -> None:
     """Says in the ledger that the occurrences of a command get runs of their own."""
     found = _divided(state, name, command)
     assert found is not None, f"{command} was checked"
-    state.divide_range(name, *found)
+    divide_range(state, name, *found)
 
 
 def _divided(state: State, name: str, command: BackfillRuns) -> tuple[Range, list[Range]] | None:
@@ -235,11 +237,11 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         run = run_of(state, job, order, time_ms)
         old = state.runs.get(run.name)
         if old is None:
-            state.put_run(run)
+            put_run(state, run)
         elif checks.ended(old) and not order.again:  # it lapsed: nobody was ever given it
             again = runs.anew(state, old)
             origin = replace(old.origin, cause=run.cause, due_time_ms=run.due_time_ms)
-            state.put_run(replace(again, origin=origin))
+            put_run(state, replace(again, origin=origin))
     state.put_wide(
         replace(
             change,

@@ -13,6 +13,7 @@ from tocsin_node.core.command import DeleteCalendar, SetCalendar
 from tocsin_node.core.model import Calendar, JobSpec, WideKind
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, checks, zones
+from tocsin_node.core.store.history import drop_calendar, put_calendar
 from tocsin_node.core.store.state import State
 
 CALENDARS_MAX = 10_000  # in the cluster
@@ -53,7 +54,7 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
     )
     if old is not None:
         calendar = replace(calendar, uid=old.uid, create_time_ms=old.create_time_ms)
-    state.put_calendar(calendar)
+    put_calendar(state, calendar)
     if jobs := state.calendar_jobs.get(command.name):
         bulk.begin(state, WideKind.CALENDAR, command.name, total=len(jobs))
     checks.remember(state, command.request, command.name)
@@ -82,7 +83,7 @@ def delete_calendar(state: State, command: DeleteCalendar) -> Result:
         return known
     if (refused := delete_refusal(state, command)) is not None:
         return refused
-    state.drop_calendar(command.name)
+    drop_calendar(state, command.name)
     checks.remember(state, command.request, command.name)
     return Applied()
 

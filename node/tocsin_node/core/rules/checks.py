@@ -23,12 +23,12 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
         return None
     known = state.requests.get(key.id)
     if known is None:
-        if 0 < key.sent_time_ms <= state.request_floor_ms:
+        if 0 < key.sent_time_ms <= state.requests.floor_ms:
             return Rejected(
                 Reason.REQUEST_EXPIRED,
                 f"request {key.id} was first sent so long ago that it may have been done and be "
                 "forgotten; look whether it was, and use another id if not",
-                {"floor_time_ms": str(state.request_floor_ms)},
+                {"floor_time_ms": str(state.requests.floor_ms)},
             )
         return None
     if known.digest != key.digest:
@@ -42,7 +42,8 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
 
 def remember(state: State, key: RequestKey, subject: str) -> None:
     if key.id:
-        state.remember(key.id, Request(key.digest, subject, state.index, state.time_ms))
+        request = Request(key.digest, subject, state.index, state.time_ms)
+        state.requests.remember(key.id, request, state.limits, state.time_ms)
 
 
 def stale(job: Job) -> Rejected:

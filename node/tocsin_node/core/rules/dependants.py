@@ -11,6 +11,7 @@ import hashlib
 
 from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, new_run
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 DEPENDANTS_MAX = 1_000  # jobs that run after one job: each end of its runs makes that many
@@ -94,7 +95,7 @@ def start(state: State, ended: Run) -> None:
         )
         run = new_run(job, run_name(name, ended), origin)
         if run.name not in state.runs:
-            state.put_run(run)
+            put_run(state, run)
 
 
 def _holds(after: After, ended: Run) -> bool:

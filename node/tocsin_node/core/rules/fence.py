@@ -22,7 +22,7 @@ def advance(state: State, command: AdvanceFence) -> Result:
         The fence; or Rejected(FENCED) with the highest token and its run, when the lease is over or
         a higher token, or the same one of another run, was there before.
     """
-    state.forget_fences()
+    state.fences.drop_expired(state.time_ms)
     if (refused := refusal(state, command)) is not None:
         return refused
     fence = state.fence(command.resource)
@@ -32,10 +32,10 @@ def advance(state: State, command: AdvanceFence) -> Result:
     end_time_ms = state.time_ms + command.ttl_ms
     if fence is not None and fence.token == command.token:
         raised = replace(fence, end_time_ms=max(fence.end_time_ms, end_time_ms))
-        state.put_fence(raised)
+        state.fences.put(raised)
         return Applied(raised, repeated=True)
     raised = Fence(command.resource, command.token, command.run, state.time_ms, end_time_ms)
-    state.put_fence(raised)
+    state.fences.put(raised)
     return Applied(raised)
 
 

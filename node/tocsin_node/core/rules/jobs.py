@@ -16,7 +16,6 @@ from tocsin_node.core.command import (
     ApplyJobs,
     CancelDeleted,
     CreateJob,
-    CreateJobs,
     DeleteJob,
     PauseJob,
     Plan,
@@ -27,7 +26,6 @@ from tocsin_node.core.command import (
     TriggerJob,
     UpdateJob,
 )
-from tocsin_node.core.fastpath import creations
 from tocsin_node.core.model import (
     Cause,
     Job,
@@ -51,6 +49,9 @@ from tocsin_node.core.rules import (
     runs,
     zones,
 )
+from tocsin_node.core.store.history import begin_ledger, end_version
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what became of a job of a batch, unless refused
@@ -66,7 +67,7 @@ def create_job(state: State, command: CreateJob) -> Result:
     if command.name in state.changed_jobs:
         # Its uid would be that of the job that was deleted in this very entry.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
-    plan = state.shared_times(command.plan)
+    plan = state.interner.plan(command.plan)
     phase = Phase(
         uid=state.index,
         version=state.index,
@@ -79,14 +80,14 @@ def create_job(state: State, command: CreateJob) -> Result:
         due_time_ms=plan.due_time_ms,
     )
     switch = alerts.begun(command.spec, now_ms=state.time_ms)
-    template, payload = state.shared(command.spec), command.spec.payload
+    template, payload = state.interner.template(command.spec), command.spec.payload
     job = Job(command.name, template, phase, payload, switch)
-    state.put_job(job)
+    put_job(state, job)
     if command.decisions:
-        state.begin_ledger(job.name, _first_decided_ms(command) - 1)
+        begin_ledger(state, job.name, _first_decided_ms(command) - 1)
         run_count = occurrences.decide_each(state, job, command.decisions)
         job = occurrences.planned(job, command.plan, run_count=run_count)
-        state.put_job(job)
+        put_job(state, job)
     checks.remember(state, command.request, command.name)
     return Applied(job)
 
@@ -142,7 +143,7 @@ def update_job(state: State, command: UpdateJob) -> Result:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
     switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
-    template, payload = state.shared(command.spec), command.spec.payload
+    template, payload = state.interner.template(command.spec), command.spec.payload
     job = _begin_version(state, job, command.plan, template=template, payload=payload, watch=switch)
     checks.remember(state, command.request, command.name)
     return Applied(job)
@@ -154,7 +155,7 @@ def apply_jobs(state: State, command: ApplyJobs) -> Result:
     Yields a result for each item, or its text; a repeat yields the text that `outcomes` made of
     them.
     """
-    if (known := _known_batch(state, command.request)) is not None:
+    if (known := known_batch(state, command.request)) is not None:
         return known
     results = tuple(
         item if isinstance(item, str) else _apply_job(state, item) for item in command.items
@@ -167,20 +168,7 @@ def _apply_job(state: State, item: CreateJob | UpdateJob) -> Result:
     return create_job(state, item) if isinstance(item, CreateJob) else update_job(state, item)
 
 
-def create_jobs(state: State, command: CreateJobs) -> Result:
-    """As `apply_jobs`; if all were created it yields no more than the text that says so."""
-    if (known := _known_batch(state, command.request)) is not None:
-        return known
-    if creations.create_all(state, command):
-        text = f"{len(command.names)}{CREATED}"
-        checks.remember(state, command.request, text)
-        return Applied(text)
-    results = tuple(create_job(state, each) for each in creations.singles(state, command))
-    checks.remember(state, command.request, outcomes(results))
-    return Applied(results)
-
-
-def _known_batch(state: State, key: RequestKey) -> Result | None:
+def known_batch(state: State, key: RequestKey) -> Result | None:
     """As `checks.known_request`, of many jobs: what became of each."""
     known = checks.known_request(state, key, {})
     if known is None or isinstance(known, Rejected):
@@ -214,7 +202,7 @@ def delete_job(state: State, command: DeleteJob) -> Result:
         return refused
     job = state.jobs[command.name]
     names = _unfinished(state, job)
-    state.put_job(adjusted(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
+    put_job(state, adjusted(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
     for name in names[:DELETED_RUNS_MAX]:
         runs.cancel(state, state.runs[name], DELETED)
     runs.drop_if_gone(state, job.name)
@@ -289,12 +277,12 @@ def replan_job(state: State, command: ReplanJob) -> Result:
         return Rejected(Reason.STALE_PLAN, f"job {job.name} is to be settled up to {until_ms}")
     job = occurrences.decide_all(state, job, command.decisions)
     if command.settled:
-        template = state.shared(replace(job.template, calendars=command.calendars))
+        template = state.interner.template(replace(job.template, calendars=command.calendars))
         job = _begin_version(state, job, command.plan, template=template)
         bulk.count(state, change.id)
     else:
         job = occurrences.planned(job, command.plan, run_count=job.run_count)
-        state.put_job(job)
+        put_job(state, job)
     return Applied(job)
 
 
@@ -322,7 +310,7 @@ def replan_zones(state: State, command: ReplanZones) -> Result:
         or zones.refusal(state, planned) is not None
     ):
         return checks.stale(job)
-    job = _begin_version(state, job, command.plan, template=state.shared(planned))
+    job = _begin_version(state, job, command.plan, template=state.interner.template(planned))
     bulk.count(state, change.id)
     return Applied(job)
 
@@ -353,7 +341,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         )
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
     run = new_run(job, name, *begins)
-    state.put_run(run)
+    put_run(state, run)
     checks.remember(state, command.request, name)
     return Applied(run)
 
@@ -396,7 +384,7 @@ def _stale_plan(
 def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
     """The next version of a job, from the plan's mark on; what came before stays the last one's."""
     job = adjusted(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
-    state.end_version(job)
+    end_version(state, job)
     job = adjusted(
         replace(job, **changes),
         version=state.index,
@@ -404,5 +392,5 @@ def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
         update_time_ms=state.time_ms,
     )
     job = occurrences.planned(job, plan, run_count=job.run_count)
-    state.put_job(job)
+    put_job(state, job)
     return job

@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import limits
 from tocsin_node.core.rules.retry import backoff_ms
+from tocsin_node.core.store.runs import book_of
 from tocsin_node.core.store.state import State
 
 RELEASES_MAX = 3  # further assignments given back unstarted use an attempt each
@@ -45,7 +46,7 @@ def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
         return Rejected(Reason.NOT_READY, f"the job of run {run.name} was deleted")
     if run.ready_time_ms > now_ms:
         return Rejected(Reason.NOT_DUE, f"run {run.name} may start at {run.ready_time_ms} ms")
-    book = state.book_of(run)
+    book = book_of(state, run)
     if book.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
         return Rejected(
             Reason.DEADLINE_PASSED, f"run {run.name} had to start by {deadline_ms(state, run)} ms"

@@ -19,6 +19,7 @@ from tocsin_node.core.model import SECOND_MS, Run, Scope, ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.store.book import Book
+from tocsin_node.core.store.runs import scopes_of
 from tocsin_node.core.store.state import State
 
 GATES_MAX = 10_000
@@ -27,7 +28,7 @@ _GATED = frozenset({ScopeKind.QUEUE, ScopeKind.NAMESPACE})
 
 def refused_by(state: State, run: Run, *, now_ms: int) -> Rejected | None:
     """The first limit that keeps a run from being granted now; None: none does."""
-    for scope in state.scopes_of(run):
+    for scope in scopes_of(state, run):
         gate = state.gates.get(scope) if scope[0] in _GATED else None
         if gate is not None and (refusal := _shut(gate, run, now_ms=now_ms)) is not None:
             return refusal
@@ -88,7 +89,7 @@ def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
 
 def spend(state: State, run: Run) -> None:
     """Takes a grant out of the buckets of a run's queue and namespace."""
-    for scope in state.scopes_of(run):
+    for scope in scopes_of(state, run):
         gate = state.gates.get(scope) if scope[0] in _GATED else None
         if gate is not None and gate.rate_runs:
             left = level(gate, state.time_ms) - gate.rate_interval_ms

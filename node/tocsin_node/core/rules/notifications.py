@@ -26,6 +26,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.store.runs import find_book, put_run
 from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # that watch one job, or one namespace: each event makes that many runs
@@ -90,7 +91,7 @@ def alert_cleared(state: State, run: Run) -> None:
 
 def _has_room(state: State, name: str) -> bool:
     """Whether a subscription can be told of one more event."""
-    book = state.book(name)
+    book = find_book(state, name)
     unfinished = 0 if book is None else len(book.pending) + len(book.active)
     return unfinished < WAITING_MAX and len(state.waiting) < state.limits.pending_runs
 
@@ -147,4 +148,4 @@ def _make(state: State, event: Event) -> None:
             event=event,
         )
         run_name = f"{name}/event-{state.index}-{state.entry_events}"
-        state.put_run(new_run(job, run_name, origin))
+        put_run(state, new_run(job, run_name, origin))

@@ -30,6 +30,9 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, calendars, checks, runs
 from tocsin_node.core.store.book import Book
+from tocsin_node.core.store.history import record_range
+from tocsin_node.core.store.jobs import move_on
+from tocsin_node.core.store.runs import find_book, put_run
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
@@ -64,7 +67,7 @@ def fire_job(state: State, name: str, uid: int, version: int, fire: Fire | Fires
         # What is only skipped has no due time, and must not be decided ahead of it either.
         return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is not due yet")
     run_count = decide_each(state, job, fire.decisions)
-    state.move_on([planned(job, plan, run_count=run_count)])
+    move_on(state, [planned(job, plan, run_count=run_count)])
     return _DONE
 
 
@@ -86,7 +89,7 @@ def settle_job(state: State, command: SettleJob) -> Result:
     if max(newest_ms, command.plan.mark_time_ms) > state.time_ms:
         return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is still to come")
     run_count = decide_each(state, job, command.decisions)
-    state.move_on([planned(job, command.plan, run_count=run_count)])
+    move_on(state, [planned(job, command.plan, run_count=run_count)])
     return _DONE
 
 
@@ -141,7 +144,7 @@ def _decide(state: State, job: Job, decision: Decision, *, used_up: bool) -> int
         run = state.runs[covering]
         count = run.covers_count + _covered_count(decision)
         origin = replace(run.origin, covers_to_ms=occurrence_ms, covers_count=count)
-        state.put_run(changed(replace(run, origin=origin), revision=state.index))
+        put_run(state, changed(replace(run, origin=origin), revision=state.index))
     else:
         origin, stage = beginning(state, decision, occurrence_ms)
         run = new_run(job, f"{job.name}/{utc_name(occurrence_ms)}", origin, stage)
@@ -150,9 +153,9 @@ def _decide(state: State, job: Job, decision: Decision, *, used_up: bool) -> int
         # A run that its start deadline may still end is named, so that its range stays apart and
         # can become SKIPPED. When it has started or is cancelled, it gives the name up.
         open_name = "" if job.template.start_deadline_ms is None else run.name
-        state.record(job, occurrence_ms, occurrence_ms, 1, _RUN, run=open_name)
+        record_range(state, job, occurrence_ms, occurrence_ms, 1, outcome=_RUN, run=open_name)
         if run.name not in state.runs:  # firing the same occurrence twice is a no-op
-            state.put_run(run)
+            put_run(state, run)
     return _covered_count(decision) if behind else 1
 
 
@@ -170,7 +173,7 @@ def _overlap(state: State, job: Job) -> str | None:
     policy = job.template.overlap
     if policy is _ALLOW:
         return ""
-    book = state.book(job.name)
+    book = find_book(state, job.name)
     if book is None:
         return ""
     active, pending = book.active, book.pending
@@ -251,22 +254,24 @@ def _record_behind(
 ) -> None:
     """Writes what is before the occurrence: as it says, but for what a calendar excludes."""
     if decision.behind_count:
-        state.record(
+        record_range(
+            state,
             job,
             decision.behind_from_ms,
             decision.behind_to_ms,
             decision.behind_count,
-            outcome,
+            outcome=outcome,
             run=run,
             reason=reason,
         )
     for each in decision.stretches:
-        state.record(
+        record_range(
+            state,
             job,
             each.from_ms,
             each.to_ms,
             each.count,
-            Outcome.SKIPPED if each.excluded else outcome,
+            outcome=Outcome.SKIPPED if each.excluded else outcome,
             run="" if each.excluded else run,
             reason=calendars.EXCLUDED if each.excluded else reason,
         )
@@ -290,7 +295,7 @@ def _covered_count(decision: Decision) -> int:
 def _record(
     state: State, job: Job, time_ms: int, outcome: Outcome, *, run: str = "", reason: str = ""
 ) -> None:
-    state.record(job, time_ms, time_ms, 1, outcome, run=run, reason=reason)
+    record_range(state, job, time_ms, time_ms, 1, outcome=outcome, run=run, reason=reason)
 
 
 def planned(job: Job, plan: Plan, *, run_count: int) -> Job:

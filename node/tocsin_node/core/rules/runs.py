@@ -27,12 +27,16 @@ from tocsin_node.core.command import (
     SaveCheckpoint,
     SweepRuns,
 )
+from tocsin_node.core.fastpath.transitions import end_runs, hold_runs
 from tocsin_node.core.model import AttemptOutcome, Lease, Outcome, Request, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.book import Book
+from tocsin_node.core.store.history import rewrite_ranges
+from tocsin_node.core.store.jobs import drop_job
+from tocsin_node.core.store.runs import book_of, put_run, retain, retire_run
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
@@ -53,7 +57,7 @@ def grant_run(state: State, name: str, grant: Grant | Grants) -> Result:
     if (refusal := leases.blocked(state, run, now_ms=state.time_ms)) is not None:
         return refusal
     # Two in one entry would carry its index both, and a token must order those that exclude others.
-    index, book = state.index, state.book_of(run)
+    index, book = state.index, book_of(state, run)
     if book.granted_index == index and (run.last_token == index or book.excludes):
         return Rejected(Reason.BLOCKED, f"job {run.job} had a grant in the same entry")
     limited = limits.is_limited(state, run.job, book)
@@ -84,7 +88,7 @@ def grant_run(state: State, name: str, grant: Grant | Grants) -> Result:
     )
     held = replace(run, stage=leases.granted(run.stage, lease, index=index), herd=None)
     book.granted_index = index
-    state.hold_runs({run.name: held}, {run.name: book})
+    hold_runs(state, {run.name: held}, {run.name: book})
     return Applied(held)
 
 
@@ -123,8 +127,8 @@ def succeed(state: State, name: str, token: int, result: bytes) -> Result:
         return _answer_without_lease(state, run, token, _SUCCEEDED)
     stage = leases.succeeded(run.stage, now_ms=state.time_ms, index=state.index)
     ended = replace(run, stage=stage, result=result, herd=None)
-    book = state.book_of(ended)
-    state.end_runs({ended.name: ended}, {ended.name: book})
+    book = book_of(state, ended)
+    end_runs(state, {ended.name: ended}, {ended.name: book})
     _after_end(state, ended, book)
     return Applied(ended)
 
@@ -134,7 +138,7 @@ def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOu
     for attempt in reversed(run.attempts):
         if attempt.token == token and attempt.outcome is outcome:
             return Applied(run, repeated=True)
-    state.put_run(leases.refuse(run, token=token, now_ms=state.time_ms, index=state.index))
+    put_run(state, leases.refuse(run, token=token, now_ms=state.time_ms, index=state.index))
     return checks.fenced(run)
 
 
@@ -181,12 +185,13 @@ def lapse(state: State, command: Lapse) -> Result:
     if not leases.past_deadline(state, run, now_ms=state.time_ms):
         return Rejected(Reason.NOT_DUE, f"run {run.name} may still start")
     if run.covers_from_ms is not None and run.covers_to_ms is not None:
-        state.rewrite_ranges(
+        rewrite_ranges(
+            state,
             run.job,
             run.name,
             run.covers_from_ms,
             run.covers_to_ms,
-            lambda kept: replace(
+            change=lambda kept: replace(
                 kept, outcome=Outcome.SKIPPED, run="", reason=DEADLINE, index=state.index
             ),
         )
@@ -200,12 +205,13 @@ def lapse(state: State, command: Lapse) -> Result:
 def _close_ranges(state: State, run: Run) -> None:
     """No start deadline can end the run any more, so the ledger's RUN is final."""
     if leases.deadline_ms(state, run) is not None and run.nominal_time_ms is not None:
-        state.rewrite_ranges(
+        rewrite_ranges(
+            state,
             run.job,
             run.name,
             run.nominal_time_ms,
             run.nominal_time_ms,
-            lambda kept: replace(kept, run="") if kept.outcome is Outcome.RUN else kept,
+            change=lambda kept: replace(kept, run="") if kept.outcome is Outcome.RUN else kept,
         )
 
 
@@ -218,7 +224,7 @@ def lease_used(state: State, command: LeaseUsed) -> Result:
         return checks.fenced(run)
     used_ms = min(max(command.used_ms, 0), run.lease.duration_ms)
     run = changed(run, lease=replace(run.lease, used_ms=used_ms), revision=state.index)
-    state.put_run(run)
+    put_run(state, run)
     return Applied(run)
 
 
@@ -233,7 +239,7 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
             Reason.QUOTA_EXCEEDED, f"a checkpoint has at most {CHECKPOINT_BYTES_MAX} bytes"
         )
     run = changed(run, checkpoint=command.data, revision=state.index)
-    state.put_run(run)
+    put_run(state, run)
     return Applied(run)
 
 
@@ -266,7 +272,7 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         refused = cannot_retry(state, name)
         refusals.append(refused)
         if refused is None:
-            state.put_run(anew(state, state.runs[name]))
+            put_run(state, anew(state, state.runs[name]))
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
 
@@ -306,7 +312,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
         elif len(state.waiting) < state.limits.pending_runs:
-            state.put_run(anew(state, run))
+            put_run(state, anew(state, run))
         else:
             continue
         changed_count += 1
@@ -315,9 +321,9 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
     )
     request = replace(known, subject=swept.words())
     if command.request.id in state.requests:
-        state.rewrite_request(command.request.id, request)
+        state.requests[command.request.id] = request  # it keeps its age
     else:
-        state.remember(command.request.id, request)
+        state.requests.remember(command.request.id, request, state.limits, state.time_ms)
     return Applied(swept)
 
 
@@ -385,9 +391,9 @@ def cancel(state: State, run: Run, reason: str) -> None:
 
 def _settle_run(state: State, run: Run) -> None:
     """Stores a changed run; when it ended, applies retention, and buries a deleted job."""
-    state.put_run(run)
+    put_run(state, run)
     if checks.ended(run):
-        _after_end(state, run, state.book_of(run))
+        _after_end(state, run, book_of(state, run))
     elif state.subscriptions:
         notifications.attempt_ended(state, run)
 
@@ -401,7 +407,7 @@ def _after_end(state: State, run: Run, book: Book) -> None:
     if job.watch is not None:
         alerts.set_back(state, run)
     if len(book.done) + len(book.failed) > state.limits.runs_per_job:
-        state.retain(book)
+        retain(state, book)
     if job.deleted:
         drop_if_gone(state, run.job)
 
@@ -423,7 +429,7 @@ def retain_all(state: State) -> None:
         for name in finished.oldest(state.run_drops_left):
             if not goes(name):
                 return
-            state.retire_run(name)
+            retire_run(state, name)
 
 
 def drop_if_gone(state: State, name: str) -> None:
@@ -432,4 +438,4 @@ def drop_if_gone(state: State, name: str) -> None:
     if job is None or not job.deleted:
         return
     if all(checks.ended(state.runs[run]) for run in state.runs_by_job.get(name, ())):
-        state.drop_job(name)
+        drop_job(state, name)

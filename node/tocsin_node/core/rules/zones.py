@@ -26,6 +26,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk
+from tocsin_node.core.store.history import put_calendar
 from tocsin_node.core.store.state import State
 
 ZONES_MAX = 1_000  # the database has some 600
@@ -122,7 +123,7 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
         if calendar.spec.time_zone in changed:
             # A version of its own, which the jobs that name it get as they get the new rules.
             spec = replace(calendar.spec, rules=release)
-            state.put_calendar(replace(calendar, version=state.index, spec=spec))
+            put_calendar(state, replace(calendar, version=state.index, spec=spec))
     total = command.total if changed else 0
     return Applied(bulk.begin(state, WideKind.TZDATA, release, total=total, walk=bool(changed)))
 

@@ -52,9 +52,10 @@ from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.cells import ReadyKey
 from tocsin_node.core.store.herd import Herd
 from tocsin_node.core.store.large_dict import keep_hashes
+from tocsin_node.core.store.runs import book_of
 from tocsin_node.leader.dispatch.ready import AGING_MS, PASSED_MAX, Key, Line, ReadyOrder
 from tocsin_node.leader.leases import Leases
-from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, Tasks, Wake, repeat
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 
@@ -185,10 +186,11 @@ class _Batch:
         self.session.granting_bytes += taken_bytes
 
 
-class Dispatcher:
+class Dispatcher(LeaderLoop):
     """Gives the waiting runs of one replica to the workers that have a session with this node."""
 
     def __init__(self, replica: Replica, leases: Leases) -> None:
+        super().__init__("dispatcher", wake_after_task=True)
         self._replica = replica
         self._leases = leases
         self.progress: dict[str, float] = {}  # of leased runs, 0..1, as their workers last said
@@ -220,9 +222,6 @@ class Dispatcher:
             set()
         )  # set when a session comes, goes or drains
         self.begun_ms = 0  # when this leader began, on the clock that only elapses
-        self._wake = Wake()
-        self._tasks = Tasks(self._wake)
-        self._loop: asyncio.Task[None] | None = None
         replica.subscribe(self._on_changes)
 
     @property
@@ -235,15 +234,13 @@ class Dispatcher:
         """Whether sessions may be attached."""
         return self._loop is not None
 
-    def start(self, term: int) -> None:
+    def _on_start(self) -> None:
         """Begins with the runs that the state holds, and no session."""
-        assert self._loop is None, f"term {term} began before the last one was over"
         self._forget()  # what answers have left that came after the last term
         self.begun_ms = self._replica.clock.elapsed_ms()
         state = self._replica.state
         # Looked at in slices, as changes are. Lists: a dict of as many names takes far longer.
         self._inherited = itertools.chain(list(state.leases), state.waiting.names())
-        self._loop = asyncio.ensure_future(repeat(self._pass, "dispatcher"))
 
     def _forget(self) -> None:
         for memory in (
@@ -269,22 +266,13 @@ class Dispatcher:
         self._later.clear()
         self._inherited = iter(())
 
-    async def stop(self) -> None:
-        """Redirects every worker; grants that are on their way may still be applied."""
-        if self._loop is None:
-            return
-        loop, self._loop = self._loop, None
+    def _on_stop(self) -> None:
         for session in list(self._sessions.values()):
             session.outlet.redirect()
         self._sessions.clear()
-        loop.cancel()
-        await asyncio.gather(loop, return_exceptions=True)
-        await self._tasks.cancel()
-        self._forget()  # not when the next term begins: it takes a while if much was waiting
 
-    def look(self) -> None:
-        """Looks at once: the clock was set, and no timer says so."""
-        self._wake.set()
+    async def _clean_up(self) -> None:
+        self._forget()  # not when the next term begins: it takes a while if much was waiting
 
     # -- sessions ----------------------------------------------------------------------------------
 
@@ -607,7 +595,7 @@ class Dispatcher:
         state = self._replica.state
         if now_ms is None:
             now_ms = self._replica.clock.now_ms()
-        book = state.book_of(run)
+        book = book_of(state, run)
         spec = book.template
         ready_time_ms, due_time_ms = run.stage.ready_time_ms, run.origin.due_time_ms
         if ready_time_ms > now_ms:
@@ -711,7 +699,7 @@ class Dispatcher:
                     heapq.heappop(heap)  # it left, or its own change is still to be looked at
                     continue
                 run = state.runs[name]
-                if self._waits_for(run, state.book_of(run)) == scope:
+                if self._waits_for(run, book_of(state, run)) == scope:
                     break
                 heapq.heappop(heap)
                 self._put(run)
@@ -826,7 +814,7 @@ class Dispatcher:
             How many were taken; those that wait for something are put where they belong.
         """
         state, places, alone = self._replica.state, self._places, self._granting_alone
-        runs, gates, book_of, granting = state.runs, state.gates, state.book_of, self._granting
+        runs, gates, granting = state.runs, state.gates, self._granting
         looks = taken = taken_bytes = 0
         most_looks = self._ready.looks_left if line.is_alone else 1
         for name in islice(line.take(), most_looks):
@@ -837,7 +825,7 @@ class Dispatcher:
             stage = run.stage
             if stage.lease is not None or stage.end_time_ms is not None:
                 continue  # its change is still to be looked at
-            book = book_of(run)  # not before: a job whose run is over may need none
+            book = book_of(state, run)  # not before: a job whose run is over may need none
             spec = book.template
             if (spec.queue, spec.handler) != line.key or spec.priority != line.priority:
                 # It was made once more, of a job that is another one by now.
@@ -1138,7 +1126,7 @@ class Dispatcher:
                 self._leave(name)
         if state.key_limits:
             for run in map(state.runs.__getitem__, names):
-                if run.herd is None and (book := state.book_of(run)).has_key:
+                if run.herd is None and (book := book_of(state, run)).has_key:
                     self._held_key[run.name] = book.scopes[-1]
 
     def _let_go(self, names: Sequence[str]) -> None:

@@ -1,0 +1,59 @@
+"""Records which runs recent log entries changed, so that a watch can resume by revision."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection
+
+from tocsin_node.core.model import Run
+
+RECENT_MAX = 100_000  # changes of runs that are kept by log index, about
+
+
+class ChangeFeed:
+    """A bounded list of recent changes to runs. It is local to a node and not in snapshots."""
+
+    __slots__ = ("_count", "_floor", "_recent", "_runs", "dropped_revision")
+
+    def __init__(self, runs: dict[str, Run]) -> None:
+        self._runs = runs
+        # Log indexes after `_floor` and the runs that each changed, oldest first.
+        self._recent: list[tuple[int, tuple[str, ...]]] = []
+        self._count = 0
+        self._floor = 0
+        self.dropped_revision = 0  # newest of any dropped run; an older watch may miss that run
+
+    def start_after(self, index: int) -> None:
+        """Marks changes up to the index of a loaded snapshot as unknown."""
+        self._floor = self.dropped_revision = index
+
+    def append(self, index: int, changed: Collection[str]) -> None:
+        """Records the runs that an entry changed, and drops the oldest records if needed."""
+        self._recent.append((index, tuple(changed)))
+        self._count += len(changed)
+        if self._count > 2 * RECENT_MAX:
+            gone = 0
+            while self._count > RECENT_MAX:
+                self._floor, names = self._recent[gone]
+                self._count -= len(names)
+                gone += 1
+            del self._recent[:gone]
+
+    def changed_after(self, revision: int, most: int) -> list[str] | None:
+        """Names of runs whose last change came after a log index, oldest change first.
+
+        At least `most` if there are as many, and all of the last one's log index; None if the
+        changes from there on are not known any more.
+        """
+        if revision < self._floor:
+            return None
+        names: list[str] = []
+        at = bisect_right(self._recent, revision, key=lambda entry: entry[0])
+        while at < len(self._recent) and len(names) < most:
+            index, changed = self._recent[at]
+            for name in changed:
+                run = self._runs.get(name)
+                if run is not None and run.revision == index:
+                    names.append(name)
+            at += 1
+        return names

@@ -1,0 +1,47 @@
+"""Stores the fence of each resource until it expires."""
+
+from __future__ import annotations
+
+import heapq
+
+from tocsin_node.core.model import Fence
+
+FENCES_DROPPED_MAX = 500  # per entry
+FENCE_ENDS_SPARE = 1_000  # ends that were put off, before they are swept out
+
+
+class Fences(dict[str, Fence]):
+    """Fences by resource, including expired ones not yet dropped. Write only with `put`."""
+
+    __slots__ = ("_drops_left", "_ends")
+
+    def __init__(self) -> None:
+        self._drops_left = 0
+        self._ends: list[tuple[int, str]] = []  # heap; may hold outdated expiry times
+
+    def begin_entry(self) -> None:
+        self._drops_left = FENCES_DROPPED_MAX
+
+    def put(self, fence: Fence) -> None:
+        old = self.get(fence.resource)
+        self[fence.resource] = fence
+        if old is not None and old.end_time_ms == fence.end_time_ms:
+            return
+        heapq.heappush(self._ends, (fence.end_time_ms, fence.resource))
+        if len(self._ends) > 2 * len(self) + FENCE_ENDS_SPARE:
+            self._ends = [(each.end_time_ms, name) for name, each in self.items()]
+            heapq.heapify(self._ends)
+
+    def drop_expired(self, now_ms: int) -> None:
+        """Drops fences whose time is over, those that ended first, as many as an entry may.
+
+        An end that was put off counts for nothing: which ones are in the heap depends on when the
+        node loaded a snapshot, and what is dropped must not.
+        """
+        ends = self._ends
+        while ends and ends[0][0] <= now_ms and self._drops_left > 0:
+            end_time_ms, resource = heapq.heappop(ends)
+            fence = self.get(resource)
+            if fence is not None and fence.end_time_ms == end_time_ms:
+                del self[resource]
+                self._drops_left -= 1

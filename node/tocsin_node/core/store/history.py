@@ -1,0 +1,167 @@
+"""Writes job ledgers and keeps past versions of jobs and calendars.
+
+Versions are reference-counted. A job version lives while a run or a ledger refers to it, and a
+calendar version while it is current or a job version refers to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span, adjusted
+from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.store.state import State
+from tocsin_node.core.store.versions import PastVersion
+
+# Looking up a member of an enumeration costs more than what is done with it.
+_RUN = Outcome.RUN
+
+
+def begin_ledger(state: State, name: str, floor_ms: int) -> None:
+    """Begins the ledger of a job that decides times before its creation."""
+    put_ledger(state, name, Ledger(floor_ms, epoch=state.captures))
+
+
+def record_range(
+    state: State,
+    job: Job,
+    from_ms: int,
+    to_ms: int,
+    count: int,
+    *,
+    outcome: Outcome,
+    run: str = "",
+    reason: str = "",
+) -> None:
+    """Writes into a job's ledger, and forgets there what the audit window has left behind."""
+    ledger = _own_ledger(state, job.name)
+    ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
+    if not ledger.older:
+        return  # what the entry decides itself is kept
+    dropped = ledger.forget(state.time_ms - state.limits.ledger_window_ms, state.index)
+    for gone in dropped:
+        leave_version(state, job, gone.version)
+    if dropped and ledger.spans:
+        _forget_spans(state, job, ledger)
+
+
+def ledger_with_run(state: State, job: Job, time_ms: int) -> Ledger:
+    """A job's ledger after one more nominal time got a run of its own.
+
+    If its epoch is `SHARED` it is right for each job that had the same one, and left as it is:
+    whoever has more to say of one of them writes into a copy.
+    """
+    what, ledger = (_RUN, "", "", job.version), job.ledger
+    if ledger is None:
+        floor_ms = job.anchor_time_ms
+        return Ledger(floor_ms, (), SHARED, (), time_ms, time_ms, 1, state.index, what)
+    if ledger.older or ledger.what != what or not ledger.count:
+        record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
+        return state.ledger[job.name]
+    floor_ms, from_ms, count = ledger.floor_ms, ledger.from_ms, ledger.count + 1
+    return Ledger(floor_ms, ledger.spans, SHARED, (), from_ms, time_ms, count, state.index, what)
+
+
+def rewrite_ranges(
+    state: State, job: str, run: str, from_ms: int, to_ms: int, *, change: Callable[[Range], Range]
+) -> None:
+    """Changes what a job's ledger says within an interval of the occurrences of one run."""
+    for gone in _own_ledger(state, job).rewrite(run, from_ms, to_ms, change):
+        leave_version(state, state.jobs[job], gone.version)
+
+
+def divide_range(state: State, job: str, old: Range, parts: list[Range]) -> None:
+    """Puts parts in place of a range of a job's ledger; all are of its version."""
+    if (past := state.versions.get((job, old.version))) is not None:
+        past.uses += len(parts)
+    for gone in (old, *_own_ledger(state, job).divide(old, parts)):
+        leave_version(state, state.jobs[job], gone.version)
+
+
+def _own_ledger(state: State, name: str) -> Ledger:
+    """A job's ledger to write into: a capture that may still be read from keeps the old one."""
+    job = state.jobs[name]
+    ledger = job.ledger
+    if ledger is None:
+        ledger = Ledger(job.anchor_time_ms, epoch=state.captures)
+    elif ledger.epoch != state.captures:
+        ledger = ledger.copy(state.captures)
+    else:
+        return ledger
+    put_ledger(state, name, ledger)
+    return ledger
+
+
+def put_ledger(state: State, name: str, ledger: Ledger) -> None:
+    state.jobs[name] = adjusted(state.jobs[name], ledger=ledger)
+
+
+def with_ledger(state: State, job: Job) -> Job:
+    """A job with its present ledger: it may have been read before that was written into."""
+    ledger = state.jobs[job.name].ledger
+    return job if job.ledger is ledger else adjusted(job, ledger=ledger)
+
+
+def end_version(state: State, job: Job) -> None:
+    """Notes which nominal times a job's present version decided, before the next one begins."""
+    span = Span(job.version, job.version_mark_time_ms, job.mark_time_ms)
+    ledger = _own_ledger(state, job.name)
+    ledger.spans = (*ledger.spans, span)
+    _forget_spans(state, job, ledger)
+
+
+def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:
+    for gone in ledger.forget_spans():
+        leave_version(state, job, gone.version)
+
+
+def keep_version(state: State, job: Job) -> None:
+    """A version that is over lives as long as a run or the ledger refers to it."""
+    runs, kept = state.runs, job.ledger
+    uses = sum(runs[name].version == job.version for name in state.runs_by_job.get(job.name, ()))
+    if kept is not None:
+        uses += kept.versions().count(job.version)
+    if uses:
+        state.versions[job.name, job.version] = PastVersion(job.spec, uses)
+    else:
+        use_calendars(state, job.template, -1)
+
+
+def leave_version(state: State, job: Job, version: int) -> None:
+    """One use of a version is over. The present one is the job's, however many it has."""
+    if version == job.version:
+        return
+    past = state.versions[job.name, version]
+    past.uses -= 1
+    if not past.uses:
+        del state.versions[job.name, version]
+        use_calendars(state, past.spec, -1)
+
+
+def put_calendar(state: State, calendar: Calendar) -> None:
+    before = state.calendars.get(calendar.name)
+    state.calendars[calendar.name] = calendar
+    state.calendar_versions[calendar.name, calendar.version] = calendar.spec
+    use_calendar(state, (calendar.name, calendar.version), +1)
+    if before is not None:
+        use_calendar(state, (before.name, before.version), -1)
+    state.changed_calendars[calendar.name] = None
+
+
+def drop_calendar(state: State, name: str) -> None:
+    calendar = state.calendars.pop(name)
+    use_calendar(state, (name, calendar.version), -1)
+    state.changed_calendars[name] = None
+
+
+def use_calendars(state: State, spec: JobSpec, step: int) -> None:
+    """A calendar's version lives as long as it is the present one or a version names it."""
+    for key in zip(spec.exclusions, spec.calendars, strict=True):
+        use_calendar(state, key, step)
+
+
+def use_calendar(state: State, key: tuple[str, int], step: int) -> None:
+    state.calendar_uses[key] += step
+    if not state.calendar_uses[key]:
+        del state.calendar_uses[key]
+        state.calendar_versions.pop(key, None)

@@ -1,0 +1,65 @@
+"""Shares one object among equal definitions or instants, to save memory.
+
+The caches are bounded, and their content never affects replicated data.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import Plan, decode_definition
+from tocsin_node.core.model import JobSpec
+
+SHARED_MAX = 10_000  # definitions, and instants, of which every job has the same object
+
+
+class Interner:
+    """Recently seen definitions and instants."""
+
+    __slots__ = ("_decoded", "_templates", "times")
+
+    def __init__(self) -> None:
+        self._templates: dict[JobSpec, JobSpec] = {}
+        self._decoded: dict[bytes, JobSpec] = {}  # the same definitions, by their encoding
+        self.times: dict[int, int] = {}  # snapshot.py fills it in bulk
+
+    def template(self, spec: JobSpec) -> JobSpec:
+        """A definition without its payload: one object for all that are alike, and seen lately."""
+        if spec.payload:
+            spec = replace(spec, payload=b"")
+        known = self._templates.get(spec)
+        if known is None:
+            if len(self._templates) >= SHARED_MAX:
+                self._templates.clear()
+            known = self._templates[spec] = spec
+        return known
+
+    def decoded(self, data: bytes) -> JobSpec:
+        """A definition without its payload, as `CreateJobs` holds it; shared as well."""
+        known = self._decoded.get(data)
+        if known is None:
+            if len(self._decoded) >= SHARED_MAX:
+                self._decoded.clear()
+            known = self._decoded[data] = self.template(decode_definition(data))
+        return known
+
+    def time(self, at_ms: int | None) -> int | None:
+        """An instant, which is that of other plans as far as possible."""
+        if at_ms is None:
+            return None
+        if len(self.times) >= SHARED_MAX:
+            self.times.clear()
+        return self.times.setdefault(at_ms, at_ms)
+
+    def plan(self, plan: Plan) -> Plan:
+        """A plan of the same instants, which are those of other plans as far as possible."""
+        times = self.times
+        if len(times) >= SHARED_MAX:
+            times.clear()
+        mark_ms, next_ms, due_ms = plan.mark_time_ms, plan.next_time_ms, plan.due_time_ms
+        mark_ms = times.setdefault(mark_ms, mark_ms)
+        if next_ms is not None:
+            next_ms = times.setdefault(next_ms, next_ms)
+        if due_ms is not None:
+            due_ms = times.setdefault(due_ms, due_ms)
+        return Plan(mark_ms, next_ms, due_ms)

@@ -1,0 +1,161 @@
+"""Stores and removes jobs, and keeps the indexes over jobs consistent."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable
+from typing import TypeVar
+
+from tocsin_node.core.model import Job, JobSpec, namespace_of
+from tocsin_node.core.store.book import OrderedSet
+from tocsin_node.core.store.history import keep_version, leave_version, use_calendars, with_ledger
+from tocsin_node.core.store.keys import index_key, unindex_key
+from tocsin_node.core.store.runs import drop_run, find_book, release_terms
+from tocsin_node.core.store.state import State
+
+_K = TypeVar("_K", bound=Hashable)
+
+
+def put_job(state: State, job: Job) -> None:
+    before = state.jobs.get(job.name)
+    if before is None:
+        state.jobs_by_namespace[namespace_of(job.name)] += 1
+        state.jobs[job.name] = job
+        use_calendars(state, job.template, +1)
+        _index_after(state, None, job)
+        state.due.add(job)
+        index_key(state, job)
+    else:
+        if before.trail is not None and before.version != job.version:
+            find_book(state, job.name)  # its runs go on as they were made
+        job = with_ledger(state, job)
+        changed = before.template is not job.template or before.deleted != job.deleted
+        moved = before.due_time_ms != job.due_time_ms or before.paused != job.paused
+        if changed:
+            unindex_key(state, before)
+            _index_after(state, before, job)
+        if changed or moved:
+            state.due.leave(before)
+        if before.version != job.version:
+            use_calendars(state, job.template, +1)
+            keep_version(state, before)
+        state.jobs[job.name] = job
+        if (changed or before.version != job.version) and job.name in state.books:
+            release_terms(state, state.books[job.name])
+        if changed or moved:
+            state.due.add(job)
+        if changed:
+            index_key(state, job)
+    if job.deleted:
+        state.tombstones[job.name] = None
+    if job.watch is not None or (before is not None and before.watch is not None):
+        state.alerts.index(job)
+    state.changed_jobs[job.name], state.has_edits = job, True
+
+
+def add_jobs(state: State, names: list[str], jobs: list[Job], *, indexed: bool) -> None:
+    """Stores jobs of which none was there, with what `put_job` does for the indexes of each.
+
+    Args:
+        indexed: whether the definition of any `is_indexed`.
+    """
+    state.has_edits = True
+    state.jobs.update(zip(names, jobs, strict=True))
+    state.jobs_by_namespace.update(count_namespaces(names))
+    state.due.add_all(jobs)
+    if not indexed:
+        return
+    for job in jobs:
+        template = job.template
+        if template.concurrency_key:
+            index_key(state, job)
+        if template.exclusions:
+            use_calendars(state, template, +1)
+        if template.after or template.exclusions or template.notify is not None:
+            _index_after(state, None, job)
+        if job.watch is not None:
+            state.alerts.index(job)
+
+
+def is_indexed(template: JobSpec) -> bool:
+    """Whether a job of such a definition is in more indexes than those of names and times."""
+    return bool(
+        template.concurrency_key
+        or template.exclusions
+        or template.after
+        or template.notify is not None
+        or template.must_succeed_within_ms
+    )
+
+
+def move_on(state: State, moved: list[Job]) -> None:
+    """Stores jobs that differ in their marks and plans alone, after a fire.
+
+    They have one plan, and are neither paused nor deleted.
+    """
+    by_name = {job.name: with_ledger(state, job) for job in moved}
+    state.jobs.update(by_name)
+    state.changed_jobs.update(by_name)
+    state.due.add_together(by_name)
+
+
+def drop_job(state: State, name: str) -> None:
+    """Removes a job with its runs and its ledger."""
+    for run in list(state.runs_by_job.get(name, ())):
+        drop_run(state, run)
+    job = state.jobs.pop(name)
+    state.alerts.raised.pop(name, None)
+    state.tombstones.pop(name, None)
+    _index_after(state, job, None)
+    state.jobs_by_namespace[namespace_of(name)] -= 1
+    state.due.leave(job)
+    unindex_key(state, job)
+    if job.ledger is not None:
+        for version in job.ledger.versions():
+            leave_version(state, job, version)
+    use_calendars(state, job.template, -1)
+    state.failing.pop(name, None)
+    state.dropped_events.pop(name, None)
+    state.changed_jobs[name], state.has_edits = None, True
+
+
+def _index_after(state: State, before: Job | None, job: Job | None) -> None:
+    if before is not None:
+        for after in before.template.after:
+            _discard(state.dependants, after.job, before.name)
+        for calendar in before.template.exclusions:
+            _discard(state.calendar_jobs, calendar, before.name)
+        for watched in _watched_by(before):
+            _discard(state.subscriptions, watched, before.name)
+    if job is not None and not job.deleted:
+        for after in job.template.after:
+            state.dependants.setdefault(after.job, {})[job.name] = None
+        for calendar in job.template.exclusions:
+            state.calendar_jobs.setdefault(calendar, {})[job.name] = None
+        for watched in _watched_by(job):
+            state.subscriptions.setdefault(watched, {})[job.name] = None
+    if state.failing and not state.subscriptions:
+        state.failing.clear()  # nobody keeps it from now on
+
+
+def count_namespaces(names: list[str]) -> Counter[str]:
+    """How many of the names, of which there is one at least, each namespace has."""
+    first, last = min(names), max(names)
+    if (namespace := namespace_of(first)) == namespace_of(last):
+        return Counter({namespace: len(names)})  # so has every name between these two
+    return Counter(map(namespace_of, names))
+
+
+def _watched_by(job: Job) -> tuple[str, ...]:
+    """What a subscription watches: jobs, or its namespace."""
+    notify = job.template.notify
+    return () if notify is None else notify.jobs or (namespace_of(job.name),)
+
+
+def _discard(index: dict[_K, OrderedSet], key: _K, name: str) -> None:
+    """Takes a name out of an index of ordered sets, and the set with it once it is empty."""
+    names = index.get(key)
+    if names is not None:
+        names.pop(name, None)
+        if not names:
+            del index[key]

@@ -1,0 +1,54 @@
+"""Indexes the limits of each concurrency key.
+
+A stray is a leased run whose job was deleted or has changed its key. The run's own limit applies to
+the old key until the lease ends.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from tocsin_node.core.model import Job, Run, Scope
+from tocsin_node.core.store.cells import key_scope
+from tocsin_node.core.store.state import State
+
+
+def index_key(state: State, job: Job) -> None:
+    """A key's limit is what definitions say that name it, and held runs whose job has moved."""
+    scope = key_scope(job.name, job.template)
+    if scope is not None and not job.deleted:
+        _count_key_limit(state, scope, job.template.max_concurrent_per_key, +1)
+    for name in state.active.get(job.name, ()):
+        if name in state.leases:
+            index_stray(state, state.runs[name])
+
+
+def unindex_key(state: State, job: Job) -> None:
+    scope = key_scope(job.name, job.template)
+    if scope is not None and not job.deleted:
+        _count_key_limit(state, scope, job.template.max_concurrent_per_key, -1)
+    for name in state.active.get(job.name, ()):
+        unindex_stray(state, name)
+
+
+def index_stray(state: State, run: Run) -> None:
+    spec, job = state.template_of(run), state.jobs[run.job]
+    scope = key_scope(run.job, spec)
+    if scope is not None and (job.deleted or key_scope(job.name, job.template) != scope):
+        state.strays[run.name] = (scope, spec.max_concurrent_per_key)
+        _count_key_limit(state, scope, spec.max_concurrent_per_key, +1)
+
+
+def unindex_stray(state: State, name: str) -> None:
+    stray = state.strays.pop(name, None)
+    if stray is not None:
+        _count_key_limit(state, *stray, -1)
+
+
+def _count_key_limit(state: State, scope: Scope, limit: int, step: int) -> None:
+    counts = state.key_limits.setdefault(scope, Counter())
+    counts[limit] += step
+    if not counts[limit]:
+        del counts[limit]
+    if not counts:
+        del state.key_limits[scope]
