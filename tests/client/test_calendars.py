@@ -1,25 +1,12 @@
-"""Calendars as values, and that both clients have the same calls for them."""
+"""Calendars as values."""
 
 from __future__ import annotations
 
-import inspect
 from datetime import date
 
 import pytest
 
 from tocsin import CalendarDates, CalendarWindow, Job, OnExcluded, Weekday
-from tocsin.client._calendars import AsyncCalendars, Calendars
-
-
-def test_both_clients_have_the_same_calls() -> None:
-    def calls(kind: type) -> dict[str, list[inspect.Parameter]]:
-        return {
-            name: list(inspect.signature(call).parameters.values())
-            for name, call in inspect.getmembers(kind, inspect.isfunction)
-        }
-
-    assert calls(AsyncCalendars) == calls(Calendars)
-    assert len(calls(Calendars)) == 6
 
 
 def test_dates_may_be_dates_and_one_day_needs_no_last() -> None:

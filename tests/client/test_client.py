@@ -21,7 +21,7 @@ import tocsin
 from tocsin import _convert
 from tocsin._transport import channel, retry
 from tocsin._transport.channel import Pool
-from tocsin.client import _async as client_module
+from tocsin.client import _jobs
 from tocsin.v1 import job_pb2, run_pb2, worker_pb2
 
 JOB = tocsin.Job(name="default/report", handler="work")
@@ -500,7 +500,7 @@ async def test_a_repeated_change_says_when_it_was_first_sent(monkeypatch: Any) -
 async def test_many_jobs_travel_in_batches_and_answer_in_order(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "BATCH_JOBS", 2)
+    monkeypatch.setattr(_jobs, "BATCH_JOBS", 2)
     node = await kit.node("n1")
 
     async def store(request: Any, context: Any) -> job_pb2.ApplyJobsResponse:
@@ -523,8 +523,8 @@ async def test_many_jobs_travel_in_batches_and_answer_in_order(
 async def test_many_jobs_travel_by_column_to_nodes_that_read_them_so(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_module, "BATCH_JOBS", 2)
-    monkeypatch.setattr(client_module, "BATCHES_MAX", 1)
+    monkeypatch.setattr(_jobs, "BATCH_JOBS", 2)
+    monkeypatch.setattr(_jobs, "BATCHES_MAX", 1)
     node = await kit.node("n1")
 
     async def store(request: Any, context: Any) -> job_pb2.ApplyJobsResponse:

@@ -151,8 +151,8 @@ PARENT = """
 import sys
 from tests.client import process_handlers
 from tocsin import _process
-from tocsin._attempt import Retry, _ProcessCall
-from tocsin._session import boottime
+from tocsin.worker._attempt import Retry, _ProcessCall
+from tocsin.worker._session import boottime
 from tocsin.context import Control
 from tocsin.testing import run_handler
 

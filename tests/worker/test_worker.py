@@ -27,7 +27,7 @@ import tocsin
 from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
-from tocsin.worker import GC_ALLOCATIONS, GC_DEFAULT, _session
+from tocsin.worker import GC_ALLOCATIONS, GC_DEFAULT, _connection, _session
 from tocsin.worker._assigned import Terms
 from tocsin.worker._attempt import Attempt, Host, Setting
 from tocsin.worker._executor import Handover
@@ -826,7 +826,7 @@ def test_what_cannot_serve_is_refused_at_once() -> None:
 async def test_a_worker_that_finds_no_leader_says_whom_it_asks(
     kit: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_session, "LONELY_AFTER", 0.0)
+    monkeypatch.setattr(_connection, "LONELY_AFTER", 0.0)
     worker = Worker(["127.0.0.1:1", "127.0.0.1:2"])
     worker.add_handler("a", _wait_for_ever)
     stop = asyncio.Event()
@@ -1022,7 +1022,7 @@ async def test_little_room_is_told_later_than_much(
 async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wait(
     bound: str, value: float, kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(f"tocsin._session.{bound}", value)
+    monkeypatch.setattr(f"tocsin.worker._session.{bound}", value)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 

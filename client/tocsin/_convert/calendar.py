@@ -1,10 +1,8 @@
-"""Calendars: protocol messages to values and back, as _convert.py does for the rest."""
+"""Converts between the messages of calendar.proto and the public types."""
 
 from __future__ import annotations
 
-from tocsin._convert import _from_enum as from_enum
-from tocsin._convert import _to_enum as to_enum
-from tocsin._convert import from_change, from_timestamp, optional_time
+from tocsin._convert.common import from_enum, from_timestamp, optional_time, to_enum
 from tocsin.calendar import (
     Calendar,
     CalendarApplied,
@@ -13,6 +11,7 @@ from tocsin.calendar import (
     CalendarStretch,
     CalendarWindow,
     Weekday,
+    WideChangeProgress,
 )
 from tocsin.v1 import calendar_pb2
 
@@ -58,7 +57,7 @@ def from_calendar(message: calendar_pb2.Calendar) -> Calendar:
     )
 
 
-def from_applied(message: calendar_pb2.UpdateCalendarResponse) -> CalendarApplied:
+def from_calendar_applied(message: calendar_pb2.UpdateCalendarResponse) -> CalendarApplied:
     return CalendarApplied(
         calendar=from_calendar(message.calendar),
         created=message.created,
@@ -66,7 +65,7 @@ def from_applied(message: calendar_pb2.UpdateCalendarResponse) -> CalendarApplie
     )
 
 
-def from_preview(message: calendar_pb2.PreviewCalendarResponse) -> CalendarPreview:
+def from_calendar_preview(message: calendar_pb2.PreviewCalendarResponse) -> CalendarPreview:
     return CalendarPreview(
         stretches=tuple(
             CalendarStretch(
@@ -79,4 +78,14 @@ def from_preview(message: calendar_pb2.PreviewCalendarResponse) -> CalendarPrevi
             for one in message.stretches
         ),
         warnings=tuple(message.warnings),
+    )
+
+
+def from_change(message: calendar_pb2.WideChangeProgress) -> WideChangeProgress:
+    return WideChangeProgress(
+        id=message.id,
+        total_count=message.total_count,
+        done_count=message.done_count,
+        begin_time=optional_time(message, "begin_time"),
+        end_time=optional_time(message, "end_time"),
     )

@@ -1,44 +1,33 @@
-"""The calls of the client that concern calendars, asynchronous and not."""
+"""The `AsyncClient` methods that call CalendarService."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from datetime import datetime
-from typing import TYPE_CHECKING
 
-from tocsin._convert import calendar as convert
-from tocsin._convert import timestamp
+from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.calendar import Calendar, CalendarApplied, CalendarPreview
+from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.v1 import calendar_pb2
 
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool
-    from tocsin.client._async import AsyncClient
-    from tocsin.client._portal import Portal
 
-PAGE_SIZE = 1000
-
-
-class AsyncCalendars:
-    """What `AsyncClient` has of calendars."""
-
-    _pool: Pool
-    timeout: float
+class CalendarCalls(ServiceCalls):
+    """Exclusion calendars."""
 
     async def create_calendar(
         self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
     ) -> Calendar:
         """Stores a new exclusion calendar; AlreadyExists if there is one of that name."""
         request = calendar_pb2.CreateCalendarRequest(
-            calendar=convert.to_calendar(calendar),
+            calendar=_convert.to_calendar(calendar),
             request_id=request_id or new_request_id(),
             validate_only=validate_only,
         )
         response = await self._pool.call(
             lambda s: s.calendars.CreateCalendar, request, within=self.timeout
         )
-        return convert.from_calendar(response.calendar)
+        return _convert.from_calendar(response.calendar)
 
     async def apply_calendar(
         self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
@@ -50,7 +39,7 @@ class AsyncCalendars:
         while the last change has not reached all jobs.
         """
         request = calendar_pb2.UpdateCalendarRequest(
-            calendar=convert.to_calendar(calendar),
+            calendar=_convert.to_calendar(calendar),
             allow_missing=True,
             request_id=request_id or new_request_id(),
             validate_only=validate_only,
@@ -58,7 +47,7 @@ class AsyncCalendars:
         response = await self._pool.call(
             lambda s: s.calendars.UpdateCalendar, request, within=self.timeout
         )
-        return convert.from_applied(response)
+        return _convert.from_calendar_applied(response)
 
     async def get_calendar(self, name: str, *, stale_ok: bool = False) -> Calendar:
         """One calendar, with the progress of its last change."""
@@ -66,7 +55,7 @@ class AsyncCalendars:
         response = await self._pool.call(
             lambda s: s.calendars.GetCalendar, request, within=self.timeout
         )
-        return convert.from_calendar(response.calendar)
+        return _convert.from_calendar(response.calendar)
 
     async def list_calendars(
         self, parent: str = "", *, stale_ok: bool = False
@@ -81,7 +70,7 @@ class AsyncCalendars:
                 lambda s: s.calendars.ListCalendars, request, within=self.timeout
             )
             for calendar in page.calendars:
-                yield convert.from_calendar(calendar)
+                yield _convert.from_calendar(calendar)
             token = page.next_page_token
             if not token:
                 return
@@ -103,53 +92,10 @@ class AsyncCalendars:
         if isinstance(what, str):
             request.name = what
         else:
-            request.calendar.CopyFrom(convert.to_calendar(what))
+            request.calendar.CopyFrom(_convert.to_calendar(what))
         if after is not None:
-            request.after.CopyFrom(timestamp(after))
+            request.after.CopyFrom(_convert.timestamp(after))
         response = await self._pool.call(
             lambda s: s.calendars.PreviewCalendar, request, within=self.timeout
         )
-        return convert.from_preview(response)
-
-
-class Calendars:
-    """The same for `Client`."""
-
-    _portal: Portal
-    _async: AsyncClient
-
-    def create_calendar(
-        self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
-    ) -> Calendar:
-        """As AsyncClient.create_calendar."""
-        return self._portal.run(
-            self._async.create_calendar(
-                calendar, request_id=request_id, validate_only=validate_only
-            )
-        )
-
-    def apply_calendar(
-        self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
-    ) -> CalendarApplied:
-        """As AsyncClient.apply_calendar."""
-        return self._portal.run(
-            self._async.apply_calendar(calendar, request_id=request_id, validate_only=validate_only)
-        )
-
-    def get_calendar(self, name: str, *, stale_ok: bool = False) -> Calendar:
-        """As AsyncClient.get_calendar."""
-        return self._portal.run(self._async.get_calendar(name, stale_ok=stale_ok))
-
-    def list_calendars(self, parent: str = "", *, stale_ok: bool = False) -> Iterator[Calendar]:
-        """As AsyncClient.list_calendars."""
-        return self._portal.iterate(self._async.list_calendars(parent, stale_ok=stale_ok))
-
-    def delete_calendar(self, name: str, *, etag: int = 0, request_id: str | None = None) -> None:
-        """As AsyncClient.delete_calendar."""
-        self._portal.run(self._async.delete_calendar(name, etag=etag, request_id=request_id))
-
-    def preview_calendar(
-        self, what: str | Calendar, *, after: datetime | None = None, count: int = 5
-    ) -> CalendarPreview:
-        """As AsyncClient.preview_calendar."""
-        return self._portal.run(self._async.preview_calendar(what, after=after, count=count))
+        return _convert.from_calendar_preview(response)

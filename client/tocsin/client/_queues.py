@@ -1,27 +1,18 @@
-"""The client's calls about queues and namespaces; a part of `AsyncClient` and of `Client`."""
+"""The `AsyncClient` methods that call QueueService."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator
 
 from tocsin import _convert
 from tocsin._transport.retry import new_request_id
+from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.types import Queue, QueueKind
 from tocsin.v1 import queue_pb2
 
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool
-    from tocsin.client._portal import Portal
 
-PAGE_SIZE = 1000
-
-
-class AsyncQueueCalls:
-    """Limits and pauses. `kind` says what a name stands for: a queue, or a namespace."""
-
-    _pool: Pool
-    timeout: float
+class QueueCalls(ServiceCalls):
+    """Limits and pauses. `kind` selects whether a name is a queue or a namespace."""
 
     async def list_queues(
         self, kind: QueueKind | str = QueueKind.QUEUE, filter: str = "", *, stale_ok: bool = False
@@ -125,58 +116,3 @@ class AsyncQueueCalls:
             request_id=request_id or new_request_id(),
         )
         await self._pool.call(lambda s: s.queues.DeleteQueue, request, within=self.timeout)
-
-
-class QueueCalls:
-    """The same without an event loop."""
-
-    _async: AsyncQueueCalls
-    _portal: Portal
-
-    def list_queues(
-        self, kind: QueueKind | str = QueueKind.QUEUE, filter: str = "", *, stale_ok: bool = False
-    ) -> Iterator[Queue]:
-        """As AsyncClient.list_queues."""
-        return self._portal.iterate(self._async.list_queues(kind, filter, stale_ok=stale_ok))
-
-    def get_queue(
-        self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, stale_ok: bool = False
-    ) -> Queue:
-        """As AsyncClient.get_queue."""
-        return self._portal.run(self._async.get_queue(name, kind, stale_ok=stale_ok))
-
-    def set_queue(
-        self, queue: Queue, *, request_id: str | None = None, validate_only: bool = False
-    ) -> Queue:
-        """As AsyncClient.set_queue."""
-        return self._portal.run(
-            self._async.set_queue(queue, request_id=request_id, validate_only=validate_only)
-        )
-
-    def pause_queue(
-        self,
-        name: str,
-        note: str = "",
-        kind: QueueKind | str = QueueKind.QUEUE,
-        *,
-        request_id: str | None = None,
-    ) -> Queue:
-        """As AsyncClient.pause_queue."""
-        return self._portal.run(self._async.pause_queue(name, note, kind, request_id=request_id))
-
-    def resume_queue(
-        self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, request_id: str | None = None
-    ) -> Queue:
-        """As AsyncClient.resume_queue."""
-        return self._portal.run(self._async.resume_queue(name, kind, request_id=request_id))
-
-    def delete_queue(
-        self,
-        name: str,
-        kind: QueueKind | str = QueueKind.QUEUE,
-        *,
-        etag: int = 0,
-        request_id: str | None = None,
-    ) -> None:
-        """As AsyncClient.delete_queue."""
-        self._portal.run(self._async.delete_queue(name, kind, etag=etag, request_id=request_id))

@@ -18,7 +18,8 @@ from tocsin.types import ItemResult, Run, Trigger
 from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
-    from tocsin.client._async import AsyncClient, Client
+    from tocsin.client._runs import RunCalls
+    from tocsin.client._sync import Client
 
 __all__ = [
     "AsyncTriggeredRun",
@@ -80,7 +81,7 @@ for _field in dataclasses.fields(Run):
 class AsyncTriggeredRun(_Handle):
     """The run that `AsyncClient.trigger` made, as it was then; `wait` gives it as it ended."""
 
-    _client: AsyncClient
+    _client: RunCalls
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
         """Waits until the run has ended, however it ended; leaders may change meanwhile.
@@ -118,7 +119,7 @@ class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
     """
 
     def __init__(
-        self, runs: Iterable[AsyncTriggeredRun], refused: Sequence[ItemResult], client: AsyncClient
+        self, runs: Iterable[AsyncTriggeredRun], refused: Sequence[ItemResult], client: RunCalls
     ) -> None:
         super().__init__(runs)
         self.refused = list(refused)
@@ -148,7 +149,7 @@ Send = Callable[[job_pb2.TriggerJobsRequest], Awaitable[job_pb2.TriggerJobsRespo
 
 
 async def trigger_all(
-    client: AsyncClient, send: Send, triggers: Sequence[Trigger], request_id: str
+    client: RunCalls, send: Send, triggers: Sequence[Trigger], request_id: str
 ) -> AsyncTriggeredRuns:
     """See AsyncClient.trigger_many."""
     made: list[AsyncTriggeredRun] = []

@@ -23,17 +23,17 @@ from typing import Protocol
 
 from tocsin import _convert
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken
-from tocsin._transport.retry import Again, Failure, Retry
+from tocsin._transport.retry import Failure
 from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Terms
+from tocsin.worker._checkpoints import Checkpoints
+from tocsin.worker._connection import TICK, Connection
 from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 
 log = logging.getLogger("tocsin.worker")
 
-FIRST_FRAME_WITHIN = 3.0  # seconds from dialling to Welcome or Redirect
-SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 HEARTBEAT_EVERY = 0.8  # seconds at the latest; each side sends something at least every second
 REPORTS_IN_FLIGHT_MAX = 8  # frames of reports that are not answered yet
 REPORTS_WAITING_MAX = 1_000  # reports that have not left; with more to tell, it takes no more runs
@@ -44,20 +44,11 @@ COALESCE_LITTLE = 0.1  # the same while the leader knows of most of the room her
 CONFIRM_AFTER = 0.25  # seconds from an assignment to the heartbeat that has it confirmed
 ENDED_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it has ended
 STALL = 1.0  # seconds in which nothing here ran: what is read after it may be old
-TICK = 0.25  # seconds; the longest that a deadline is noticed late on another clock
 ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
 REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the message limit
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
 BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
 GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
-LONELY_AFTER = 10.0  # seconds without a session, after which it is a warning
-
-# Refusals that dialling again cannot help; after anything else it goes on. One alone is not
-# believed: a process that is frozen while it greets may be refused for what it could not help.
-REFUSALS_MAX = 2
-_FATAL = frozenset(
-    {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}
-)
 
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # bytes: the result of an attempt that succeeded
@@ -90,15 +81,6 @@ class Identity:
     sdk: str
 
 
-@dataclass(slots=True, eq=False)
-class _Checkpoint:
-    """What an attempt saves, and who waits for it; `seq`: frame that carries it, 0: none yet."""
-
-    data: bytes
-    waiting: list[concurrent.futures.Future[None]]
-    seq: int = 0
-
-
 class Session:
     """All that one worker process holds, and the stream over which it speaks for it.
 
@@ -118,8 +100,7 @@ class Session:
     ) -> None:
         self.table = LeaseTable()
         self.welcomes = 0  # how often a leader has taken this worker in
-        self._pool = pool
-        pool.tells = False  # of leaders; this does, once it has found one
+        self._connection = Connection(pool, clock)
         self._identity = identity
         self._start = start
         self._clock = clock
@@ -130,7 +111,7 @@ class Session:
         self._unacknowledged: dict[Key, Ended] = {}
         # Those of them not yet sent on this stream, and some that nobody waits for any more.
         self._unsent: deque[Ended] = deque()
-        self._checkpoints: dict[Key, _Checkpoint] = {}  # not yet acknowledged
+        self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # running, but over: the leader said so
         self._incarnation = ""  # of the cluster that all of this is about
         self._void: set[Key] = set()  # running, and of an earlier incarnation: nobody is told
@@ -144,7 +125,6 @@ class Session:
         self._fresh_from: int | None = (
             None  # after a stall: the first heartbeat that tells what counts
         )
-        self._left: tuple[float, Failure] | None = None  # when the last stream ended, and how
         self._begin_stream()
 
     # From any thread
@@ -155,7 +135,7 @@ class Session:
 
     def pending(self) -> bool:
         """Whether something is on its way that no handler is needed for, on the session's loop."""
-        return bool(self._unacknowledged or self._waiting or self._checkpoints)
+        return bool(self._unacknowledged or self._waiting or self._checkpoints.pending)
 
     def drain(self, reason: str) -> None:
         """Takes nothing more; `run` returns when all has ended and been acknowledged."""
@@ -205,9 +185,9 @@ class Session:
             await asyncio.gather(deadlines, return_exceptions=True)
             for attempt in self._running.values():  # nobody renews their leases any more
                 attempt.stop(LeaseLost("the session has ended"))
-            for key in list(self._checkpoints):
-                self._drop_checkpoint(key, LeaseLost("the session has ended"))
-            await self._pool.close()
+            for key in list(self._checkpoints.pending):
+                self._checkpoints.finish(key, LeaseLost("the session has ended"))
+            await self._connection.close()
         if self._unacknowledged:
             log.warning(
                 "%d reports were never acknowledged; their runs will be tried again",
@@ -217,7 +197,7 @@ class Session:
     def ended(self, ends: Sequence[Ended]) -> None:
         """Attempts are over, their slots are free, and this is what to tell the leader of them."""
         running, unacknowledged = self._running, self._unacknowledged
-        is_usual = not (self._checkpoints or self._void or self._lost)
+        is_usual = not (self._checkpoints.pending or self._void or self._lost)
         for end in ends:
             lease = end[0]
             key = lease.key
@@ -231,8 +211,8 @@ class Session:
 
     def _is_reported(self, key: Key, report: Report) -> bool:
         """Whether the leader is to hear of the end of an attempt, which has just come."""
-        if key in self._checkpoints:
-            self._drop_checkpoint(key, LeaseLost("the attempt is over"))
+        if key in self._checkpoints.pending:
+            self._checkpoints.finish(key, LeaseLost("the attempt is over"))
         if key in self._void:
             self._void.discard(key)
             self._lost.discard(key)
@@ -244,40 +224,15 @@ class Session:
             return False
         return True
 
-    # Finding the leader
+    # Streams
 
     async def _dial_until_done(self) -> None:
-        retry = Retry()
-        avoid: str | None = None
-        alone_since = self._clock()
-        warned = False
-        refusals = 0
-        log.info("looks for the leader among %s", ", ".join(self._pool.nodes.values()))
+        self._connection.start()
         while not self._is_done():
-            failure = await self._converse(self._pool.pick(avoid))
+            failure = await self._converse()
             if failure is None or self._is_done():
                 return
-            if self._welcomed:
-                alone_since, warned, refusals = self._clock(), False, 0
-                self._left = (self._clock(), failure)
-                # A leader was found: waits grow anew, so that leaders who follow each other closely
-                # are found as fast as one alone.
-                retry.succeeded()
-            elif self._clock() - alone_since > LONELY_AFTER and not warned:
-                warned = True
-                asked = ", ".join(self._pool.nodes.values())
-                log.warning(
-                    "no leader for %.0f s among %s: %s", LONELY_AFTER, asked, failure.summary()
-                )
-            again = retry.next(failure)
-            retry.failures.clear()  # nobody asks for them, and this goes on for ever
-            if again is None:
-                refusals += failure.code in _FATAL
-                if refusals == REFUSALS_MAX:
-                    raise failure.error(None)
-                again = Again(1.0, elsewhere=True)
-            avoid = self._pool.take_hint(failure, again)
-            await self._pause(again.pause)
+            await self._pause(self._connection.failed(failure))
 
     async def _pause(self, seconds: float) -> None:
         """Waits before dialling again; shorter if meanwhile there is nothing left to do."""
@@ -286,33 +241,21 @@ class Session:
             self._wake.clear()
             await self._woken(min(left, TICK))
 
-    async def _converse(self, node: str) -> Failure | None:
+    async def _converse(self) -> Failure | None:
         """One stream, from Hello to its end. Returns how it failed; None if all is done."""
         self._begin_stream()
-        stream = self._pool.session(node)
-        try:
-            async with asyncio.timeout(FIRST_FRAME_WITHIN):
-                hello, hello_sent = self._hello(), self._clock()
-                await stream.write(worker_pb2.SessionRequest(hello=hello))
-                first = await stream.read()
-        except TimeoutError:
-            stream.cancel()
-            return stream.failure("DEADLINE_EXCEEDED", "the node does not answer")
-        except StreamBroken as broken:
-            return broken.failure
-        if first is None:
-            return stream.failure("UNAVAILABLE", "the node ended the session")
-        if not first.HasField("welcome"):
-            stream.cancel()
-            return self._redirected(stream, first)
-        self._accept(stream, hello, first.welcome, hello_sent)
-        return await self._serve(stream)
+        hello = self._hello()
+        handshake = await self._connection.dial(hello)
+        if isinstance(handshake, Failure):
+            return handshake
+        self._accept(hello, handshake.welcome, handshake.hello_sent)
+        return await self._serve(handshake.stream)
 
     async def _serve(self, stream: SessionStream) -> Failure | None:
         tasks = [
             asyncio.create_task(self._read(stream)),
             asyncio.create_task(self._write(stream)),
-            asyncio.create_task(self._watch_silence(stream)),
+            asyncio.create_task(self._connection.watch_silence(stream)),
         ]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if self._is_done():
@@ -335,10 +278,7 @@ class Session:
         """Forgets what belonged to the stream before: numbers, and what was sent on it."""
         self.table.new_stream()
         self._unsent = deque(self._unacknowledged.values())
-        self._checkpoint_seq = 0
-        for checkpoint in self._checkpoints.values():
-            checkpoint.seq = 0
-        self._welcomed = False
+        self._checkpoints.new_stream()
         self._unnamed = deque(self.table.held())  # by any heartbeat of this stream
         self._heartbeat_every = HEARTBEAT_EVERY
         self._heartbeat_seq = 0
@@ -355,7 +295,6 @@ class Session:
         self._assigned = 0  # since then
         self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
         self._drain_sent = False
-        self._frame_time = self._clock()
 
     def _hello(self) -> worker_pb2.Hello:
         return worker_pb2.Hello(
@@ -385,33 +324,10 @@ class Session:
         ]
         return [wire_lease(lease) for lease in self.table.held()] + given_up
 
-    def _redirected(self, stream: SessionStream, frame: worker_pb2.SessionResponse) -> Failure:
-        if not frame.HasField("redirect"):
-            kind = frame.WhichOneof("msg") or "nothing known"
-            return stream.failure("INTERNAL", f"the first frame was {kind}, not welcome")
-        to = frame.redirect
-        return Failure(
-            node=stream.node,
-            address=self._pool.nodes[stream.node],
-            code="UNAVAILABLE",
-            reason="NOT_LEADER" if to.leader_id else "NO_LEADER",
-            message="this node does not lead",
-            metadata={"leader_id": to.leader_id, "leader_address": to.leader_address},
-            retry_after=_convert.seconds(to.retry_after) if to.HasField("retry_after") else None,
-        )
-
     def _accept(
-        self,
-        stream: SessionStream,
-        hello: worker_pb2.Hello,
-        welcome: worker_pb2.Welcome,
-        hello_sent: float,
+        self, hello: worker_pb2.Hello, welcome: worker_pb2.Welcome, hello_sent: float
     ) -> None:
-        self._welcomed = True
         self.welcomes += 1
-        self._tell_of_welcome(welcome)
-        self._frame_time = self._clock()
-        self._pool.learn(welcome.node_id, self._pool.nodes[stream.node])
         interval = _convert.seconds(welcome.heartbeat_interval)
         self._heartbeat_every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
         self._batch_max = welcome.max_batch or BATCH_DEFAULT
@@ -427,21 +343,6 @@ class Session:
                 self._lose(_key(lease))
         self._fresh_from = None  # what is held was sorted just now
         self._start_waiting()
-
-    def _tell_of_welcome(self, welcome: worker_pb2.Welcome) -> None:
-        """One line for each change of leader, however many nodes were asked meanwhile."""
-        if self._left is None:
-            log.info("in session with %s, leader of term %d", welcome.node_id, welcome.term)
-            return
-        (since, failure), self._left = self._left, None
-        log.info(
-            "in session with %s, leader of term %d, after %.1f s without (%s: %s)",
-            welcome.node_id,
-            welcome.term,
-            self._clock() - since,
-            failure.node,
-            failure.summary(),
-        )
 
     def _start_anew(self) -> None:
         """The cluster was restored from a backup, or is another one: what is held here is void.
@@ -471,9 +372,9 @@ class Session:
             if frame is None:
                 return stream.failure("UNAVAILABLE", "the node ended the session")
             self._notice_stall()
-            self._frame_time = self._clock()
+            self._connection.frame_time = self._clock()
             if frame.HasField("redirect"):
-                return self._redirected(stream, frame)
+                return self._connection.redirected(stream, frame)
             self._take(frame)
 
     def _take(self, frame: worker_pb2.SessionResponse) -> None:
@@ -636,8 +537,9 @@ class Session:
                 # A frame more costs both sides what several runs do.
                 reports.credit.CopyFrom(self._new_credit(now))
             return worker_pb2.SessionRequest(completions=reports)
-        if self._checkpoints and any(not one.seq for one in self._checkpoints.values()):
-            return worker_pb2.SessionRequest(checkpoints=self._unsent_checkpoints())
+        if self._checkpoints.pending and self._checkpoints.has_unsent():
+            checkpoints = self._checkpoints.next_frame(self._batch_max, REPORT_BYTES_MAX)
+            return worker_pb2.SessionRequest(checkpoints=checkpoints)
         if now >= self._credit_due():
             return worker_pb2.SessionRequest(credit=self._new_credit(now))
         return None
@@ -738,51 +640,25 @@ class Session:
     # Checkpoints
 
     def _save(self, key: Key, data: bytes, saved: concurrent.futures.Future[None]) -> None:
-        """Only the newest of an attempt is sent; whoever saved an older one has it in the newer."""
         if key not in self._running or key in self._lost:
             saved.set_exception(LeaseLost("the lease is over"))
             return
-        before = self._checkpoints.get(key)
-        waiting = [*before.waiting, saved] if before is not None else [saved]
-        self._checkpoints[key] = _Checkpoint(data, waiting)
+        self._checkpoints.add(key, data, saved)
         self._wake_up()
-
-    def _unsent_checkpoints(self) -> worker_pb2.Checkpoints:
-        self._checkpoint_seq += 1
-        frame = worker_pb2.Checkpoints(seq=self._checkpoint_seq)
-        size = 0
-        for key, checkpoint in self._checkpoints.items():
-            if checkpoint.seq or len(frame.items) >= self._batch_max or size > REPORT_BYTES_MAX:
-                continue
-            checkpoint.seq = self._checkpoint_seq
-            size += len(checkpoint.data)
-            lease = worker_pb2.Lease(run=key[0], fencing_token=key[1])
-            frame.items.add(lease=lease, data=checkpoint.data)
-        return frame
 
     def _take_checkpoint_acks(self, frame: worker_pb2.CheckpointAcks) -> None:
         for item in frame.items:
             key = _key(item.lease)
-            checkpoint = self._checkpoints.get(key)
             if item.outcome in (
                 worker_pb2.COMPLETION_OUTCOME_FENCED,
                 worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND,
             ):
                 self._lose(key)
-            elif checkpoint is not None and checkpoint.seq == frame.seq:
-                self._drop_checkpoint(key, None)
+            else:
+                self._checkpoints.acknowledge(key, frame.seq)
         self._wake_up()
 
-    def _drop_checkpoint(self, key: Key, cause: ControlFlow | None) -> None:
-        """Tells whoever waits for a checkpoint that it is saved, or why it never will be."""
-        checkpoint = self._checkpoints.pop(key, None)
-        for saved in checkpoint.waiting if checkpoint is not None else ():
-            if not saved.set_running_or_notify_cancel():
-                continue  # it is not waited for any more
-            if cause is None:
-                saved.set_result(None)
-            else:
-                saved.set_exception(cause)
+    # Credit
 
     def _new_credit(self, now: float) -> worker_pb2.Credit:
         self._credit, self._credit_sent = self._current_credit(), now
@@ -898,7 +774,7 @@ class Session:
     def _lose(self, key: Key) -> None:
         """The leader says that this lease is over."""
         self.table.drop(key)
-        self._drop_checkpoint(key, LeaseLost("the leader has ended the lease"))
+        self._checkpoints.finish(key, LeaseLost("the leader has ended the lease"))
         attempt = self._running.get(key)
         if attempt is not None:
             log.warning("%s: the lease under token %d is lost", *key)
@@ -943,21 +819,6 @@ class Session:
             self._stop_drained()
             left = self.table.next_look - self._clock()
             await asyncio.sleep(min(TICK, max(0.001, left)))
-
-    async def _watch_silence(self, stream: SessionStream) -> Failure | None:
-        """Ends when nothing has come for too long.
-
-        After a sleep of this process itself, what has arrived meanwhile is read first.
-        """
-        before = self._clock()
-        while True:
-            await asyncio.sleep(TICK)
-            now = self._clock()
-            if now - before > 4 * TICK:
-                self._frame_time = max(self._frame_time, now - SILENCE_MAX + 4 * TICK)
-            before = now
-            if now - self._frame_time > SILENCE_MAX:
-                return stream.failure("DEADLINE_EXCEEDED", "the node fell silent")
 
     def _is_done(self) -> bool:
         if self._abort_time is not None and self._clock() >= self._abort_time:

@@ -1,0 +1,121 @@
+"""Converts between the messages of run.proto and the public types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from google.rpc import error_details_pb2, status_pb2
+
+from tocsin._convert.common import from_enum, from_timestamp, optional_time
+from tocsin.types import (
+    Attempt,
+    AttemptError,
+    AttemptOutcome,
+    Event,
+    EventKind,
+    ItemResult,
+    Run,
+    RunCause,
+    RunChanges,
+    RunState,
+)
+from tocsin.v1 import run_pb2, worker_pb2
+
+
+def from_run(message: run_pb2.Run) -> Run:
+    return Run(
+        name=message.name,
+        idempotency_key=message.idempotency_key,
+        state=from_enum(run_pb2.RunState, message.state, RunState),
+        state_reason=message.state_reason,
+        cause=from_enum(run_pb2.RunCause, message.cause, RunCause),
+        nominal_time=optional_time(message, "nominal_time"),
+        due_time=optional_time(message, "due_time"),
+        attempts=tuple(_from_attempt(attempt) for attempt in message.attempts),
+        progress=message.progress,
+        result=message.result,
+        covers_from_time=optional_time(message, "covers_from_time"),
+        covers_to_time=optional_time(message, "covers_to_time"),
+        covers_count=message.covers_count,
+        next_attempt_time=optional_time(message, "next_attempt_time"),
+        cancel_requested=message.cancel_requested,
+        job_version=message.job_version,
+        handler=message.handler,
+        queue=message.queue,
+        create_time=optional_time(message, "create_time"),
+        end_time=optional_time(message, "end_time"),
+        revision=message.revision,
+        attempt_count=message.attempt_count,
+        max_attempts=message.max_attempts,
+        refused_report_count=message.refused_report_count,
+        upstream=message.upstream,
+        event=optional_event(message),
+        checkpoint_size=message.checkpoint_size,
+        hand_retry_count=message.hand_retry_count,
+        start_deadline_time=optional_time(message, "start_deadline_time"),
+    )
+
+
+def optional_event(message: run_pb2.Run | worker_pb2.Assignments.Item) -> Event | None:
+    """What a run of a subscription tells of; None for other runs."""
+    if not message.HasField("event"):
+        return None
+    event = message.event
+    return Event(
+        kind=from_enum(run_pb2.EventKind, event.kind, EventKind),
+        job=event.job,
+        job_uid=event.job_uid,
+        run=event.run,
+        log_index=event.log_index,
+        time=from_timestamp(event.time),
+        attempt=event.attempt,
+        max_attempts=event.max_attempts,
+        fencing_token=event.fencing_token,
+        error_kind=event.error_kind,
+        error_message=event.error_message,
+    )
+
+
+def _from_attempt(message: run_pb2.Attempt) -> Attempt:
+    error = (
+        AttemptError(kind=message.error.kind, message=message.error.message)
+        if message.HasField("error")
+        else None
+    )
+    return Attempt(
+        number=message.number,
+        worker_id=message.worker_id,
+        fencing_token=message.fencing_token,
+        start_time=optional_time(message, "start_time"),
+        end_time=optional_time(message, "end_time"),
+        outcome=from_enum(run_pb2.AttemptOutcome, message.outcome, AttemptOutcome),
+        error=error,
+    )
+
+
+def from_changes(message: run_pb2.WatchRunsResponse) -> RunChanges:
+    return RunChanges(
+        revision=message.revision,
+        runs=tuple(from_run(run) for run in message.runs),
+        caught_up=message.caught_up,
+        leaderless=message.leaderless,
+    )
+
+
+def from_item_results(messages: Iterable[run_pb2.ItemResult]) -> list[ItemResult]:
+    return [from_item_status(item.name, item.status) for item in messages]
+
+
+def from_item_status(name: str, status: status_pb2.Status) -> ItemResult:
+    return ItemResult(name=name, reason=status_reason(status), message=status.message)
+
+
+def status_reason(status: status_pb2.Status) -> str:
+    """Of one item of a call for many; empty: it was done."""
+    if status.code == 0:
+        return ""
+    for detail in status.details:
+        info = error_details_pb2.ErrorInfo()
+        if detail.Unpack(info):
+            return info.reason
+    return "UNKNOWN"

@@ -1,0 +1,157 @@
+"""Connects a worker to the leader: dialling, redirects, back-off and detection of dead streams."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tocsin import _convert
+from tocsin._transport.channel import Pool, SessionStream, StreamBroken
+from tocsin._transport.retry import Again, Failure, Retry
+from tocsin.v1 import worker_pb2
+
+log = logging.getLogger("tocsin.worker")
+
+FIRST_FRAME_WITHIN = 3.0  # seconds from dialling to Welcome or Redirect
+SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
+TICK = 0.25  # seconds; the longest that a deadline is noticed late on another clock
+LONELY_AFTER = 10.0  # seconds without a session, after which it is a warning
+
+# Refusals that dialling again cannot help; after anything else it goes on. One alone is not
+# believed: a process that is frozen while it greets may be refused for what it could not help.
+REFUSALS_MAX = 2
+_FATAL = frozenset(
+    {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}
+)
+
+
+class Handshake(NamedTuple):
+    """A stream that the leader has accepted."""
+
+    stream: SessionStream
+    welcome: worker_pb2.Welcome
+    hello_sent: float
+
+
+class Connection:
+    """Chooses which node to dial and when. Keeps no state about leases."""
+
+    def __init__(self, pool: Pool, clock: Callable[[], float]) -> None:
+        self.frame_time = clock()  # when the last frame arrived; the stream's reader updates it
+        self._pool = pool
+        pool.tells = False  # leader changes are logged here, after the handshake
+        self._clock = clock
+        self._retry = Retry()
+        self._avoid: str | None = None
+        self._welcomed = False  # on the latest stream
+        self._alone_since = clock()
+        self._warned = False
+        self._refusals = 0
+        self._left: tuple[float, Failure] | None = None  # when the last stream ended, and how
+
+    def start(self) -> None:
+        """Marks the start of the search for a leader."""
+        self._alone_since = self._clock()
+        log.info("looks for the leader among %s", ", ".join(self._pool.nodes.values()))
+
+    async def close(self) -> None:
+        await self._pool.close()
+
+    async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
+        """Sends Hello to the most likely leader and waits for its first frame."""
+        self._welcomed = False
+        stream = self._pool.session(self._pool.pick(self._avoid))
+        try:
+            async with asyncio.timeout(FIRST_FRAME_WITHIN):
+                hello_sent = self._clock()
+                await stream.write(worker_pb2.SessionRequest(hello=hello))
+                first = await stream.read()
+        except TimeoutError:
+            stream.cancel()
+            return stream.failure("DEADLINE_EXCEEDED", "the node does not answer")
+        except StreamBroken as broken:
+            return broken.failure
+        if first is None:
+            return stream.failure("UNAVAILABLE", "the node ended the session")
+        if not first.HasField("welcome"):
+            stream.cancel()
+            return self.redirected(stream, first)
+        self._welcomed = True
+        self._log_welcome(first.welcome)
+        self.frame_time = self._clock()
+        self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node])
+        return Handshake(stream, first.welcome, hello_sent)
+
+    def failed(self, failure: Failure) -> float:
+        """Records how a stream ended and returns the seconds to wait before dialling again.
+
+        Raises:
+            ApiError: the cluster rejects this worker, so retrying cannot help.
+        """
+        if self._welcomed:
+            self._alone_since, self._warned, self._refusals = self._clock(), False, 0
+            self._left = (self._clock(), failure)
+            # A leader was found: waits grow anew, so that leaders who follow each other closely
+            # are found as fast as one alone.
+            self._retry.succeeded()
+        elif self._clock() - self._alone_since > LONELY_AFTER and not self._warned:
+            self._warned = True
+            asked = ", ".join(self._pool.nodes.values())
+            log.warning("no leader for %.0f s among %s: %s", LONELY_AFTER, asked, failure.summary())
+        again = self._retry.next(failure)
+        self._retry.failures.clear()  # nobody asks for them, and this goes on for ever
+        if again is None:
+            self._refusals += failure.code in _FATAL
+            if self._refusals == REFUSALS_MAX:
+                raise failure.error(None)
+            again = Again(1.0, elsewhere=True)
+        self._avoid = self._pool.take_hint(failure, again)
+        return again.pause
+
+    def redirected(self, stream: SessionStream, frame: worker_pb2.SessionResponse) -> Failure:
+        """Converts a Redirect, or an unexpected first frame, to a failure."""
+        if not frame.HasField("redirect"):
+            kind = frame.WhichOneof("msg") or "nothing known"
+            return stream.failure("INTERNAL", f"the first frame was {kind}, not welcome")
+        to = frame.redirect
+        return Failure(
+            node=stream.node,
+            address=self._pool.nodes[stream.node],
+            code="UNAVAILABLE",
+            reason="NOT_LEADER" if to.leader_id else "NO_LEADER",
+            message="this node does not lead",
+            metadata={"leader_id": to.leader_id, "leader_address": to.leader_address},
+            retry_after=_convert.seconds(to.retry_after) if to.HasField("retry_after") else None,
+        )
+
+    async def watch_silence(self, stream: SessionStream) -> Failure | None:
+        """Ends when nothing has come for too long.
+
+        After a sleep of this process itself, what has arrived meanwhile is read first.
+        """
+        before = self._clock()
+        while True:
+            await asyncio.sleep(TICK)
+            now = self._clock()
+            if now - before > 4 * TICK:
+                self.frame_time = max(self.frame_time, now - SILENCE_MAX + 4 * TICK)
+            before = now
+            if now - self.frame_time > SILENCE_MAX:
+                return stream.failure("DEADLINE_EXCEEDED", "the node fell silent")
+
+    def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
+        """One line for each change of leader, however many nodes were asked meanwhile."""
+        if self._left is None:
+            log.info("in session with %s, leader of term %d", welcome.node_id, welcome.term)
+            return
+        (since, failure), self._left = self._left, None
+        log.info(
+            "in session with %s, leader of term %d, after %.1f s without (%s: %s)",
+            welcome.node_id,
+            welcome.term,
+            self._clock() - since,
+            failure.node,
+            failure.summary(),
+        )
