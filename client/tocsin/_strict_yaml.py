@@ -96,7 +96,7 @@ class TextLoader(yaml.BaseLoader):
             raise yaml.composer.ComposerError(
                 None,
                 None,
-                "anchors and aliases are not read, write the value out",
+                "anchors and aliases are not supported; write the value in full",
                 event.start_mark,
             )
         return super().compose_node(parent, index)

@@ -126,11 +126,11 @@ class Context:
     def _save(self, data: bytes) -> concurrent.futures.Future[None]:
         text: object = data  # types alone do not keep it out
         if isinstance(text, str):
-            raise TypeError("the checkpoint is text: save its bytes, as of text.encode()")
+            raise TypeError("the checkpoint must be bytes, not text: use text.encode()")
         if len(data) > CHECKPOINT_BYTES_MAX:
             raise ValueError(
-                f"the checkpoint has {len(data)} bytes, at most {CHECKPOINT_BYTES_MAX} are kept: "
-                "store the rest elsewhere and save where"
+                f"the checkpoint is {len(data)} bytes; the limit is {CHECKPOINT_BYTES_MAX}: store "
+                "the data elsewhere and save its location"
             )
         return self.control.save(bytes(data))
 
@@ -186,7 +186,7 @@ class _Asked:
 
     def __get__(self, context: Context | None, _: type[Context]) -> object:
         if context is None:
-            raise AttributeError(f"a context has {self._name!r}, its class does not")
+            raise AttributeError(f"{self._name!r} is an instance attribute of Context")
         value = context.__dict__[self._name] = context.control.field(self._name)
         return value
 
@@ -250,11 +250,11 @@ class Control:
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
         """Hands a checkpoint to the session; the future is done when the leader has it."""
-        raise RuntimeError("this context belongs to no session, which could save a checkpoint")
+        raise RuntimeError("cannot save a checkpoint: this context has no session")
 
     def field(self, name: str) -> object:
         """A field of the context that `partly` has left out."""
-        raise AttributeError(f"a context has no {name!r}")
+        raise AttributeError(f"Context has no attribute {name!r}")
 
     def overdue(self) -> ControlFlow | None:
         """Why the attempt must stop by the time alone, or None.
@@ -311,4 +311,4 @@ def _call(callback: Callable[[ControlFlow], None], cause: ControlFlow) -> None:
     try:
         callback(cause)
     except Exception:
-        log.exception("a callback for the end of an attempt failed")
+        log.exception("an attempt's stop callback failed")

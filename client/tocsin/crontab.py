@@ -46,13 +46,13 @@ NICKNAMES = frozenset(
 
 # What a user of cron should know once, and not on every line.
 DIFFERENCES_FROM_CRON = (
-    "A command that exits with another code than 0 failed, and is tried again (3 attempts unless "
-    "the cluster says otherwise); cron never repeats.",
-    "While a run is active the next one waits, and covers those that come meanwhile "
-    "(overlap: queue_one); cron starts another beside it.",
-    "What was due while nothing could run is run late, once (misfire: latest); cron forgets it.",
+    "A command with a non-zero exit code is retried (3 attempts unless the cluster sets another "
+    "default); cron never retries.",
+    "While a run is active, the next one waits and later occurrences are coalesced into it "
+    "(overlap: queue_one); cron runs them concurrently.",
+    "Occurrences missed during an outage get one late run (misfire: latest); cron skips them.",
     "Output is kept with the run; cron mails it.",
-    "A command runs where a shell worker is, as the worker's user.",
+    "A command runs on a shell worker's host, as the worker's user.",
 )
 
 
@@ -232,8 +232,9 @@ class _Reader:
             first = next(n for n, line in enumerate(lines, start=1) if line.endswith("\r"))
             self._warn(
                 first,
-                "lines end in a carriage return, which cron gives to the command; it is left out",
-                "convert the file to Unix line ends",
+                "lines end in a carriage return, which cron passes to the command; the import "
+                "removes it",
+                "convert the file to Unix line endings",
             )
         if lines[-1].strip(_BLANKS) and not lines[-1].lstrip(_BLANKS).startswith("#"):
             self._warn(
@@ -291,7 +292,7 @@ class _Reader:
         if name in ("SHELL", "HOME") and not value.startswith("/"):
             raise _Refusal(
                 f"got {name}={value!r}, expected an absolute path",
-                f"write {name}=/... with the whole path",
+                f"write {name}=/... with the full path",
             )
         if name == "CRON_TZ" and value and not is_zone_name(value):
             raise _Refusal(
@@ -309,14 +310,14 @@ class _Reader:
         elif name == "TZ":
             self._warn(
                 line_number,
-                "TZ reaches the commands but does not move their times, as in cron",
-                "write CRON_TZ= for the times of the lines below",
+                "TZ is passed to the commands but does not affect their schedules, as in cron",
+                "write CRON_TZ= to set the time zone of the schedules below",
             )
         elif name == "RANDOM_DELAY" and value.strip("0"):
             self._warn(
                 line_number,
-                "RANDOM_DELAY does not delay runs; they are due at the time written",
-                "spread the minutes of the lines, or delete this one",
+                "RANDOM_DELAY is ignored; runs are due at their scheduled time",
+                "stagger the minutes of the schedules, or delete this line",
             )
 
     # ---- schedule command
@@ -325,12 +326,13 @@ class _Reader:
         notes: list[str] = []
         if almost := _ALMOST_ASSIGNMENT.match(content):
             raise _Refusal(
-                f"got a value of {almost[1]} with a quote that does not close, or text after it",
+                f"got a value of {almost[1]} with an unclosed quote, or text after the closing "
+                "quote",
                 f"quote the whole value of {almost[1]} once, or not at all",
             )
         if content.startswith("-"):
             content = content[1:]
-            notes.append("the leading '-' only kept cron from logging, and is left out")
+            notes.append("the leading '-' only disables cron's logging and is ignored")
         fields, rest = _split_schedule(content)
         time_zone, zone_note = self._time_zone()
         column, raw_command = self._split_user(line_number, rest)
@@ -339,12 +341,12 @@ class _Reader:
         if self.unreadable:
             name, broken_line = next(iter(self.unreadable.items()))
             raise _Refusal(
-                f"{name} on line {broken_line} could not be read, and this line needs it",
+                f"{name} on line {broken_line} is invalid, and this line depends on it",
                 f"correct line {broken_line}",
             )
         if time_zone is None:
             raise _Refusal(
-                "no CRON_TZ stands above this line, and this machine's time zone is not known",
+                "no CRON_TZ is set above this line, and this machine's time zone is unknown",
                 "pass --tz with an IANA name such as Europe/Berlin, or write CRON_TZ= above",
             )
         command, stdin = _split_stdin(raw_command)
@@ -376,7 +378,7 @@ class _Reader:
             user = re.split(r"[ \t]", rest, maxsplit=1)[0]
             if not user.startswith("*") and ("/" in user or "=" in user):
                 raise _Refusal(
-                    f"got {user!r} where a system crontab names the user of the command",
+                    f"got {user!r}, expected the user name that a system crontab requires",
                     "write the user before the command, or leave out --system for a user's crontab",
                 )
             command = rest[len(user) :].lstrip(_BLANKS)
@@ -395,9 +397,9 @@ class _Reader:
         user = column.strip(_BLANKS)
         if user != self.worker_user:
             raise _Refusal(
-                f"runs as {user}, and the worker's user is {self.worker_user}",
-                f"pass --user {user} where the shell workers run as {user}; "
-                f"or write `{self.worker_user} sudo -u {user} ...`",
+                f"runs as {user}, but the worker's user is {self.worker_user}",
+                f"pass --user {user} if the shell workers run as {user}; or write "
+                f"`{self.worker_user} sudo -u {user} ...`",
             )
         return user
 
@@ -534,7 +536,7 @@ def _checked_schedule(fields: list[str], column: str, command: str, time_zone: s
     # A sixth field stands where the user or the command should.
     if len(fields) == 5 and (column or command).startswith("*"):
         raise _Refusal(
-            "got six time fields, or a command that begins with *; cron refuses both",
+            "got six time fields, or a command that begins with *; cron rejects both",
             "leave out the seconds; for seconds use `tocsin job create --cron`",
         )
     if not command:
@@ -555,7 +557,7 @@ def _checked_schedule(fields: list[str], column: str, command: str, time_zone: s
 def _checked_nickname(nickname: str, rest: str) -> str:
     if nickname == "@reboot":
         raise _Refusal(
-            "@reboot runs when a machine starts, and a cluster has no such moment",
+            "@reboot is not supported: a cluster has no single boot time",
             "start the command from the machine's init system, or give it a schedule",
         )
     if nickname not in NICKNAMES:
@@ -591,22 +593,22 @@ def _item_values(item: str, text: str, spec: _Field) -> set[int]:
         )
     if step > spec.size:
         raise _Refusal(
-            f"got the step /{step} in {item!r} for the {spec.title}, which has {spec.size} values: "
-            f"cron matches {first} alone, Tocsin refuses it",
+            f"got the step /{step} in {item!r} for the {spec.title}, which has {spec.size} "
+            f"values: cron matches only {first}; Tocsin rejects it",
             f"write {first} in place of {item}",
         )
     if found["step"] is not None and found["first"] is not None and found["last"] is None:
         raise _Refusal(
-            f"got {item!r} for the {spec.title}: cron refuses it or reads {first} alone, Tocsin "
+            f"got {item!r} for the {spec.title}: cron rejects it or matches only {first}; Tocsin "
             f"would read {first}-{spec.high}/{step}",
             f"write {first}, or {first}-{spec.high}/{step}",
         )
     if first > last:
         wrapped = [*range(first, spec.high + 1), *range(spec.low, last + 1)][::step]
         raise _Refusal(
-            f"got the range {item!r} for the {spec.title}, which ends before it begins: some "
-            "crons refuse it, some never fire, some go round",
-            f"write {_compact(set(wrapped))} to go round",
+            f"got the range {item!r} for the {spec.title}, which ends before it begins: depending "
+            "on the implementation, cron rejects it, never fires or wraps around",
+            f"write {_compact(set(wrapped))} to wrap around",
         )
     values = range(first, last + 1, step)
     return {value % 7 for value in values} if spec is _WEEKDAY else set(values)
@@ -634,21 +636,23 @@ def _number(word: str, high: int, text: str, spec: _Field) -> int:
 def _unknown_item(item: str, spec: _Field) -> _Refusal:
     if not item:
         return _Refusal(
-            f"got an empty item in the list for the {spec.title}", "remove the spare comma"
+            f"got an empty item in the list for the {spec.title}", "remove the extra comma"
         )
     if "~" in item:
         return _Refusal(
-            f"got the random range {item!r} for the {spec.title}, which cronie draws at its start",
-            "choose one value of that range and write it",
+            f"got the random range {item!r} for the {spec.title}, from which cronie picks a value "
+            "at startup",
+            "choose one value from that range",
         )
     found = _OTHER_CRONS.fullmatch(item) if item.isalpha() else _OTHER_CRONS.search(item)
     if found:
         return _Refusal(
-            f"got {item!r} for the {spec.title}, which crontab(5) does not have",
-            "use `tocsin job create --cron` for what Tocsin has beyond cron",
+            f"got {item!r} for the {spec.title}, which crontab(5) does not support",
+            "use `tocsin job create --cron` for Tocsin's cron extensions",
         )
     return _Refusal(
-        f"got {item!r} for the {spec.title}, expected *, a value or a range, perhaps with /step",
+        f"got {item!r} for the {spec.title}, expected *, a value or a range, with an optional "
+        "/step",
         f"correct the {spec.title}",
     )
 
@@ -677,12 +681,12 @@ def _check_days(
             fix = f"guard the command: {minute} {hour} {day} {month} * {column}{guard}{command}"
         raise _Refusal(
             f"cron runs this when both the day of month ({day}) and the day of week ({weekday}) "
-            "match, because one begins with *; Tocsin when either does",
+            "match, because one begins with *; Tocsin runs it when either matches",
             fix,
         )
     if weekday == "*" and not any(n <= _MONTH_DAYS_MAX[m - 1] for n in days for m in months):
         raise _Refusal(
-            f"got day {day} of month {month}, which never comes",
+            f"got day {day} of month {month}, which does not exist",
             "correct the date, or delete the line",
         )
 

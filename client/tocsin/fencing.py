@@ -183,7 +183,7 @@ class _Parameters:
 
     def __init__(self, style: str) -> None:
         if style not in ("qmark", "numeric", "named", "format", "pyformat"):
-            raise ValueError(f"{style!r} is no parameter style of DB-API")
+            raise ValueError(f"{style!r} is not a DB-API parameter style")
         self._style = style
         self._values: list[object] = []
 
@@ -219,14 +219,14 @@ def _paramstyle_of(connection: Connection) -> str:
     module = type(connection).__module__.partition(".")[0]
     style = getattr(sys.modules.get(module), "paramstyle", None)
     if style is None:
-        raise ValueError(f"{module} does not say its parameter style: pass paramstyle")
+        raise ValueError(f"{module} does not declare its parameter style: pass paramstyle")
     return str(style)
 
 
 def _name(name: str) -> str:
     """A name that cannot be anything else in a statement."""
     if not _NAME.fullmatch(name):
-        raise ValueError(f"{name!r} is no plain name of a table or column")
+        raise ValueError(f"{name!r} is not a valid unquoted table or column name")
     return name
 
 
@@ -311,4 +311,4 @@ def _shown(time: datetime) -> str:
 
 
 def _lost(token: int, what: str) -> LeaseLost:
-    return LeaseLost(f"a newer attempt than the one of token {token} has written {what}")
+    return LeaseLost(f"token {token} is stale: a newer attempt has written {what}")

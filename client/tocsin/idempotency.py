@@ -68,11 +68,11 @@ def once(
         ValueError: the connection commits each statement by itself, or the key is too long.
     """
     if not 1 <= len(key) <= KEY_LENGTH_MAX:
-        raise ValueError(f"the key has {len(key)} characters: allowed are 1 to {KEY_LENGTH_MAX}")
+        raise ValueError(f"the key has {len(key)} characters, expected 1 to {KEY_LENGTH_MAX}")
     if _commits_by_itself(connection):
         raise ValueError(
-            "the connection commits each statement by itself, so effect and key would not be one: "
-            "use one that is not in autocommit mode"
+            "the connection is in autocommit mode, so the key and the effect cannot be committed "
+            "atomically: turn autocommit off"
         )
     parameters = _Parameters(paramstyle or _paramstyle_of(connection))
     statement = (

@@ -200,7 +200,7 @@ class _Recording(Control):
         return self._seconds
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
-        assert len(data) <= CHECKPOINT_BYTES_MAX, "the context lets nothing larger pass"
+        assert len(data) <= CHECKPOINT_BYTES_MAX, "Context enforces the checkpoint size limit"
         self._checkpoints.append(data)
         saved: concurrent.futures.Future[None] = concurrent.futures.Future()
         saved.set_result(None)

@@ -82,12 +82,12 @@ def verify(
     # All are compared, whichever fits: a sender may sign with an old and a new secret.
     fits = [hmac.compare_digest(expected, each.encode("utf-8", "replace")) for each in signatures]
     if not any(fits):
-        raise BadSignature("the signature is not that of this secret and body")
+        raise BadSignature("the signature does not match the secret and body")
     if not timestamp.isascii() or not timestamp.isdigit():
         raise BadSignature("the timestamp is not a number of seconds")
     away_s = abs((time.time() if now is None else now) - int(timestamp))
     if away_s > tolerance.total_seconds():
-        raise BadSignature(f"the timestamp is {away_s:.0f} s away from now")
+        raise BadSignature(f"the timestamp differs from the current time by {away_s:.0f} s")
     return message_id
 
 
@@ -102,7 +102,7 @@ def key_of(secret: str) -> bytes:
         try:
             key = base64.b64decode(secret.removeprefix(_ENCODED), validate=True)
         except binascii.Error:
-            raise ValueError(f"what follows {_ENCODED} in the secret is not base64") from None
+            raise ValueError(f"the part of the secret after {_ENCODED} is not base64") from None
     else:
         key = secret.encode()
     if len(key) < SECRET_BYTES_MIN:

@@ -183,9 +183,9 @@ def test_sqlalchemy_statements_are_guarded_as_well(connect: Connect, tmp_path: P
 
 @pytest.mark.parametrize("name", ["report; DROP TABLE report", "a b", '"a"', "", "1a", "a.", "é"])
 def test_names_cannot_be_anything_else(name: str) -> None:
-    with pytest.raises(ValueError, match="no plain name"):
+    with pytest.raises(ValueError, match="not a valid unquoted"):
         SqlFence(name)
-    with pytest.raises(ValueError, match="no plain name"):
+    with pytest.raises(ValueError, match="not a valid unquoted"):
         FENCE.update(sqlite3.connect(":memory:"), 1, where={name: 1}, set={"body": "x"})
 
 
@@ -279,9 +279,9 @@ def test_connections_that_commit_each_statement_are_refused(connect: Connect) ->
         connection.isolation_level = None
     else:
         connection.autocommit = True
-    with pytest.raises(ValueError, match="commits each statement"), once(connection, "key"):
+    with pytest.raises(ValueError, match="in autocommit mode"), once(connection, "key"):
         pytest.fail("the block is not entered")
-    with pytest.raises(ValueError, match="allowed are 1 to 512"), once(connection, "x" * 513):
+    with pytest.raises(ValueError, match="expected 1 to 512"), once(connection, "x" * 513):
         pytest.fail("the block is not entered")
 
 

@@ -235,7 +235,7 @@ async def test_time_that_runs_out_on_the_stream_is_told_with_what_it_met(kit: An
     node.triggers = nobody
     async with tocsin.AsyncClient([node.address], timeout=0.5) as client:
         first = asyncio.create_task(outcome(client, "first"))
-        with pytest.raises(tocsin.NoLeader, match=r"TriggerJob found no answer within 0\.5 s"):
+        with pytest.raises(tocsin.NoLeader, match=r"TriggerJob did not complete within 0\.5 s"):
             await asyncio.create_task(client.trigger("report", request_id="second"))
         script.release.set()
         await first

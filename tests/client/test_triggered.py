@@ -143,7 +143,7 @@ async def test_a_batch_of_which_something_is_unknown_says_how_to_repeat_it(kit: 
         with pytest.raises(tocsin.OutcomeUnknown) as error:
             await client.trigger_many(["a/b"] * 600, request_id="x")
         assert error.value.request_id == "x"
-        assert "350 of 600 runs are known to be made" in error.value.__notes__[0]
+        assert "350 of 600 runs are confirmed" in error.value.__notes__[0]
         assert set(seen) == {f"x-{number}" for number in range(600)}
         large = [Trigger("a/b", bytes(200 * 1024)) for _ in range(12)]
         assert len(await client.trigger_many(large, request_id="y")) == 12
@@ -275,7 +275,7 @@ async def test_a_job_goes_to_the_queue_that_its_handler_s_worker_serves() -> Non
         named = await c.client.apply_job(handler=methods.settle, queue="other")
         assert named.job.queue == "other"
         two.add_handler("settle", methods.settle)
-        with pytest.raises(tocsin.NotAHandler, match="serves 'a' and 'b': say which, as queue="):
+        with pytest.raises(tocsin.NotAHandler, match="serves 'a' and 'b': choose one with queue="):
             await c.client.apply_job(handler=methods.settle)
         usual.add_handler("settle", methods.settle)
         assert (await c.client.apply_job(handler=methods.settle)).job.queue == "default"
@@ -294,11 +294,11 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
         await client.apply_job(handler=send_report)
     with pytest.raises(TypeError, match="unexpected keyword argument 'regoin'"):
         await client.apply_job(handler=send_report, args={"region": "eu", "regoin": 1})
-    with pytest.raises(TypeError, match="takes bytes"):
+    with pytest.raises(TypeError, match="takes raw bytes"):
         await client.apply_job(handler=take, args={"a": 1})
-    with pytest.raises(TypeError, match="give one of them"):
+    with pytest.raises(TypeError, match="mutually exclusive"):
         await client.apply_job(handler=send_report, args={"region": "eu"}, payload=b"{}")
-    with pytest.raises(TypeError, match="a Job says everything"):
+    with pytest.raises(TypeError, match="a Job cannot be combined"):
         await client.apply_job(Job(name="a", handler="b"), handler=send_report)
     with pytest.raises(TypeError, match="takes a Job, or handler="):
         await client.apply_job("a/b")
@@ -309,7 +309,7 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
         lambda payload: client.trigger("a/b", payload=payload),
         lambda payload: client.trigger_many([Trigger("a/b", payload)]),
     ):
-        with pytest.raises(TypeError, match=r"got dict, expected bytes: Job\.json"):
+        with pytest.raises(TypeError, match=r"got dict, expected bytes; use Job\.json"):
             await send({"region": "eu"})
     with pytest.raises(ValueError, match="args cannot be sent as JSON"):
         await client.apply_job(handler=send_report, args={"region": Path("x")})

@@ -84,10 +84,13 @@ def test_lines_that_cron_and_tocsin_read_alike(line: str, schedule: str, command
     assert (entry.shell, entry.cwd) == ("/bin/sh", None)
 
 
-BACKWARDS = "which ends before it begins: some crons refuse it, some never fire, some go round"
-BEYOND = "which crontab(5) does not have"
-USE_CREATE = "use `tocsin job create --cron` for what Tocsin has beyond cron"
-ITEM = "expected *, a value or a range, perhaps with /step"
+BACKWARDS = (
+    "which ends before it begins: "
+    "depending on the implementation, cron rejects it, never fires or wraps around"
+)
+BEYOND = "which crontab(5) does not support"
+USE_CREATE = "use `tocsin job create --cron` for Tocsin's cron extensions"
+ITEM = "expected *, a value or a range, with an optional /step"
 NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @weekly, @yearly"
 
 
@@ -97,68 +100,68 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
         (
             "0 22-2 * * *",
             "got the range '22-2' for the hour, " + BACKWARDS,
-            "write 0-2,22-23 to go round",
+            "write 0-2,22-23 to wrap around",
         ),
         (
             "50-10/5 * * * *",
             "got the range '50-10/5' for the minute, " + BACKWARDS,
-            "write 0,5,10,50,55 to go round",
+            "write 0,5,10,50,55 to wrap around",
         ),
         (
             "0 0 * * sat-sun",
             "got the range 'sat-sun' for the day of week, " + BACKWARDS,
-            "write 0,6 to go round",
+            "write 0,6 to wrap around",
         ),
         (
             "0 0 * * 7-2",
             "got the range '7-2' for the day of week, " + BACKWARDS,
-            "write 0-2 to go round",
+            "write 0-2 to wrap around",
         ),
         (
             "0 0 * nov-feb *",
             "got the range 'nov-feb' for the month, " + BACKWARDS,
-            "write 1-2,11-12 to go round",
+            "write 1-2,11-12 to wrap around",
         ),
         (
             "*/90 * * * *",
             "got the step /90 in '*/90' for the minute, "
-            "which has 60 values: cron matches 0 alone, Tocsin refuses it",
+            "which has 60 values: cron matches only 0; Tocsin rejects it",
             "write 0 in place of */90",
         ),
         (
             "0 0 5,10-20/40 * *",
             "got the step /40 in '10-20/40' for the day of month, "
-            "which has 31 values: cron matches 10 alone, Tocsin refuses it",
+            "which has 31 values: cron matches only 10; Tocsin rejects it",
             "write 10 in place of 10-20/40",
         ),
         (
             "0 0 * * */8",
             "got the step /8 in '*/8' for the day of week, "
-            "which has 7 values: cron matches 0 alone, Tocsin refuses it",
+            "which has 7 values: cron matches only 0; Tocsin rejects it",
             "write 0 in place of */8",
         ),
         ("*/0 * * * *", "got the step /0 in '*/0' for the minute", "write a step of 1 or more"),
         (
             "5/10 * * * *",
-            "got '5/10' for the minute: cron refuses it or reads 5 alone, "
+            "got '5/10' for the minute: cron rejects it or matches only 5; "
             "Tocsin would read 5-59/10",
             "write 5, or 5-59/10",
         ),
         (
             "0 0 * * mon/2",
-            "got 'mon/2' for the day of week: cron refuses it or reads 1 alone, "
+            "got 'mon/2' for the day of week: cron rejects it or matches only 1; "
             "Tocsin would read 1-6/2",
             "write 1, or 1-6/2",
         ),
         (
             "0~59 * * * *",
-            "got the random range '0~59' for the minute, which cronie draws at its start",
-            "choose one value of that range and write it",
+            "got the random range '0~59' for the minute, from which cronie picks a value at startup",
+            "choose one value from that range",
         ),
         (
             "~ * * * *",
-            "got the random range '~' for the minute, which cronie draws at its start",
-            "choose one value of that range and write it",
+            "got the random range '~' for the minute, from which cronie picks a value at startup",
+            "choose one value from that range",
         ),
         ("0 0 ? * 1", "got '?' for the day of month, " + BEYOND, USE_CREATE),
         ("0 0 L * *", "got 'L' for the day of month, " + BEYOND, USE_CREATE),
@@ -166,7 +169,7 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
         ("0 0 * * 1#2", "got '1#2' for the day of week, " + BEYOND, USE_CREATE),
         ("0 0 * * 5L", "got '5L' for the day of week, " + BEYOND, USE_CREATE),
         ("H(0-9) * * * *", "got 'H(0-9)' for the minute, " + BEYOND, USE_CREATE),
-        ("1,,2 * * * *", "got an empty item in the list for the minute", "remove the spare comma"),
+        ("1,,2 * * * *", "got an empty item in the list for the minute", "remove the extra comma"),
         ("60 * * * *", "got '60' in '60' for the minute, expected 0 to 59", "correct the minute"),
         ("0 24 * * *", "got '24' in '24' for the hour, expected 0 to 23", "correct the hour"),
         (
@@ -195,24 +198,24 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
         ("\u0661 * * * *", "got '\u0661' for the minute, " + ITEM, "correct the minute"),
         (
             "0 0 30 2 *",
-            "got day 30 of month 2, which never comes",
+            "got day 30 of month 2, which does not exist",
             "correct the date, or delete the line",
         ),
         (
             "0 0 31 4,6,9,11 *",
-            "got day 31 of month 4,6,9,11, which never comes",
+            "got day 31 of month 4,6,9,11, which does not exist",
             "correct the date, or delete the line",
         ),
         (
             "@reboot",
-            "@reboot runs when a machine starts, and a cluster has no such moment",
+            "@reboot is not supported: a cluster has no single boot time",
             "start the command from the machine's init system, or give it a schedule",
         ),
         ("@Daily", "got @Daily, " + NICKNAMES, "write @daily true"),
         ("@every_minute", "got @every_minute, " + NICKNAMES, "write five time fields"),
         (
             "* * * * * *",
-            "got six time fields, or a command that begins with *; cron refuses both",
+            "got six time fields, or a command that begins with *; cron rejects both",
             "leave out the seconds; for seconds use `tocsin job create --cron`",
         ),
     ],
@@ -251,7 +254,7 @@ def test_day_fields_that_cron_joins_in_another_way_are_refused(line: str, fix: s
     day, weekday = line.split()[2], line.split()[4]
     assert refused(line + "\n") == (
         f"cron runs this when both the day of month ({day}) and the day of week ({weekday}) match, "
-        "because one begins with *; Tocsin when either does",
+        "because one begins with *; Tocsin runs it when either matches",
         fix,
     )
     # What is to be written instead is accepted.
@@ -288,7 +291,7 @@ def test_lines_without_a_schedule_or_a_command_are_refused(line: str, message: s
 def test_a_leading_dash_only_silenced_cron() -> None:
     entry = only("-*/5 * * * * true\n")
     assert entry.schedule == "*/5 * * * *"
-    assert entry.notes[-1] == "the leading '-' only kept cron from logging, and is left out"
+    assert entry.notes[-1] == "the leading '-' only disables cron's logging and is ignored"
 
 
 # ---- the percent sign
@@ -393,10 +396,13 @@ def test_the_user_cannot_be_set(name: str) -> None:
             "MAILTO=ann@example.com",
             "no mail is sent to ann@example.com; the output is kept with each run instead",
         ),
-        ("TZ=Asia/Tokyo", "TZ reaches the commands but does not move their times, as in cron"),
+        (
+            "TZ=Asia/Tokyo",
+            "TZ is passed to the commands but does not affect their schedules, as in cron",
+        ),
         (
             "RANDOM_DELAY=45",
-            "RANDOM_DELAY does not delay runs; they are due at the time written",
+            "RANDOM_DELAY is ignored; runs are due at their scheduled time",
         ),
     ],
 )
@@ -423,8 +429,8 @@ def test_settings_that_mean_less_here_are_remarked_on(line: str, message: str) -
             "got CRON_TZ='CET-1CEST,M3.5.0,M10.5.0/3', expected an IANA name such as Europe/Berlin "
             "or UTC",
         ),
-        ('X="1', "got a value of X with a quote that does not close, or text after it"),
-        ("X='1' # one", "got a value of X with a quote that does not close, or text after it"),
+        ('X="1', "got a value of X with an unclosed quote, or text after the closing quote"),
+        ("X='1' # one", "got a value of X with an unclosed quote, or text after the closing quote"),
     ],
 )
 def test_lines_below_a_setting_that_cannot_be_read_are_refused(line: str, message: str) -> None:
@@ -434,7 +440,7 @@ def test_lines_below_a_setting_that_cannot_be_read_are_refused(line: str, messag
     )
     assert [(p.line_number, p.severity, p.message) for p in found.problems] == [
         (1, "refused", message),
-        (2, "refused", f"{name} on line 1 could not be read, and this line needs it"),
+        (2, "refused", f"{name} on line 1 is invalid, and this line depends on it"),
     ]
     assert [entry.line_number for entry in found.entries] == [4]
 
@@ -466,7 +472,7 @@ def test_a_line_whose_zone_nobody_knows_is_refused() -> None:
         (
             1,
             "refused",
-            "no CRON_TZ stands above this line, and this machine's time zone is not known",
+            "no CRON_TZ is set above this line, and this machine's time zone is unknown",
             "pass --tz with an IANA name such as Europe/Berlin, or write CRON_TZ= above",
         )
     ]
@@ -511,14 +517,14 @@ def test_a_system_crontab_names_its_users() -> None:
         (
             3,
             "refused",
-            "runs as root, and the worker's user is ann",
-            "pass --user root where the shell workers run as root; or write `ann sudo -u root ...`",
+            "runs as root, but the worker's user is ann",
+            "pass --user root if the shell workers run as root; or write `ann sudo -u root ...`",
         ),
         (
             4,
             "refused",
-            "runs as bob:staff, and the worker's user is ann",
-            "pass --user bob:staff where the shell workers run as bob:staff; or write "
+            "runs as bob:staff, but the worker's user is ann",
+            "pass --user bob:staff if the shell workers run as bob:staff; or write "
             "`ann sudo -u bob:staff ...`",
         ),
     ]
@@ -532,20 +538,20 @@ def test_a_system_crontab_names_its_users() -> None:
         ("@daily ann", "got no command"),
         (
             "0 1 * * * /usr/bin/true",
-            "got '/usr/bin/true' where a system crontab names the user of the command",
+            "got '/usr/bin/true', expected the user name that a system crontab requires",
         ),
-        ("0 1 * * * A=1 b", "got 'A=1' where a system crontab names the user of the command"),
+        ("0 1 * * * A=1 b", "got 'A=1', expected the user name that a system crontab requires"),
         (
             "0 0 1 * * * ann true",
-            "got six time fields, or a command that begins with *; cron refuses both",
+            "got six time fields, or a command that begins with *; cron rejects both",
         ),
         (
             "0 0 1 * * */2 ann true",
-            "got six time fields, or a command that begins with *; cron refuses both",
+            "got six time fields, or a command that begins with *; cron rejects both",
         ),
         (
             "@reboot ann true",
-            "@reboot runs when a machine starts, and a cluster has no such moment",
+            "@reboot is not supported: a cluster has no single boot time",
         ),
     ],
 )
@@ -582,7 +588,7 @@ def test_windows_line_ends_are_left_out_and_said_so() -> None:
         (
             1,
             "warning",
-            "lines end in a carriage return, which cron gives to the command; it is left out",
+            "lines end in a carriage return, which cron passes to the command; the import removes it",
         )
     ]
 

@@ -50,8 +50,8 @@ def test_only_the_command_is_required() -> None:
         (b"{}", "command: got nothing, expected a command"),
         (b'{"command": " "}', "command: got ' ', expected a command"),
         (b'{"command": 5}', "command: got int 5, expected text"),
-        (b'{"command": "a\\u0000b"}', "command: got text with a NUL character"),
-        (b'{"command": "\\ud800"}', "command: got text that has no UTF-8 form"),
+        (b'{"command": "a\\u0000b"}', "command: must not contain a NUL character"),
+        (b'{"command": "\\ud800"}', "command: cannot be encoded as UTF-8"),
         (b'{"command": "a", "cmd": "b"}',
          "got the key 'cmd', expected command, shell, env, stdin, cwd"),
         (b'{"command": "a", "shell": "sh"}', "shell: got 'sh', expected an absolute path"),
@@ -61,7 +61,7 @@ def test_only_the_command_is_required() -> None:
         (b'{"command": "a", "env": []}', "env: got list [], expected a mapping of names"),
         (b'{"command": "a", "env": {"A-B": ""}}', "env: got the name 'A-B'"),
         (b'{"command": "a", "env": {"A": 1}}', "env.A: got int 1, expected text"),
-        (b'{"command": "a", "env": {"A": "\\u0000"}}', "env.A: got text with a NUL character"),
+        (b'{"command": "a", "env": {"A": "\\u0000"}}', "env.A: must not contain a NUL character"),
     ],
 )  # fmt: skip
 def test_other_payloads_are_refused(payload: bytes, message: str) -> None:

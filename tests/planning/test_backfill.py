@@ -238,7 +238,7 @@ def test_explain_tells_of_it(m: Machine) -> None:
     carry_out(m, begin(m, T0 + 100_000, T0 + 100_000))
     story = explain(m.state, NAME, T0 + 100_000, now_ms=m.now_ms)
     assert story.outcome is Outcome.RUN
-    assert any("backfill had it run after all" in each.text for each in story.steps)
+    assert any("then run by a backfill" in each.text for each in story.steps)
     assert any("SUCCEEDED" in each.text for each in story.steps)
 
 

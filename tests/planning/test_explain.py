@@ -108,7 +108,7 @@ def test_a_local_time_that_comes_twice_is_told_twice(m: Machine) -> None:
     assert "twice" in note.text
     first, second = (told(m, at_ms) for at_ms in instants)
     assert (first.outcome, second.outcome) == (Outcome.RUN, None)
-    assert "no nominal time" in texts(second)
+    assert "not a nominal time" in texts(second)
 
 
 def test_a_local_time_that_comes_once_is_one_instant(m: Machine) -> None:
@@ -249,7 +249,7 @@ def test_a_moved_time_says_where_it_went(m: Machine) -> None:
     excluding(m, OnExcluded.NEXT)
     due = "2027-01-15T08:00:55Z"
     ahead = texts(told(m, T0 + 30_000))
-    assert f"moves such times to the next allowed instant: {due}" in ahead
+    assert f"moves excluded occurrences to the next allowed time: {due}" in ahead
     assert f"it is due at {due}" in ahead
     m.now_ms += 55_000
     m.done(m.fire())

@@ -53,9 +53,9 @@ def test_reads(expr: str, canonical: str) -> None:
         ("0 0 * NOV-FEB *", "month", "NOV-FEB", "runs backwards"),
         ("*/90 * * * *", "minute", "*/90", "step 90 is outside 1-60"),
         ("0 */25 * * *", "hour", "*/25", "step 25 is outside 1-24"),
-        ("0 0 LW * *", "day_of_month", "LW", "cannot read"),
-        ("0 0 L-2 * *", "day_of_month", "L-2", "cannot read"),
-        ("0 0 1,15W * *", "day_of_month", "1,15W", "cannot read"),
+        ("0 0 LW * *", "day_of_month", "LW", "cannot parse"),
+        ("0 0 L-2 * *", "day_of_month", "L-2", "cannot parse"),
+        ("0 0 1,15W * *", "day_of_month", "1,15W", "cannot parse"),
         ("0 0 * * L", "day_of_week", "L", "L needs a weekday"),
         ("0 0 * * 1,2#1", "day_of_week", "1,2#1", "use two schedules"),
         ("0 0 1 * 1#1", "day_of_week", "1#1", "use two schedules"),
@@ -65,7 +65,7 @@ def test_reads(expr: str, canonical: str) -> None:
         ("* * * *", "expression", "* * * *", "it has 4 fields"),
         ("@reboot", "expression", "@reboot", "unknown alias"),
         ("* * * * \u0661", "expression", "* * * * \u0661", "character '\\u0661'"),
-        ("* " * 130, "expression", "* " * 30 + "*...", "260 characters are too many"),
+        ("* " * 130, "expression", "* " * 30 + "*...", "too long (260 characters)"),
     ],
 )
 def test_refuses_and_says_why(expr: str, field: str, value: str, words: str) -> None:
@@ -77,14 +77,14 @@ def test_refuses_and_says_why(expr: str, field: str, value: str, words: str) -> 
 
 
 def test_refuses_what_is_not_text() -> None:
-    with pytest.raises(BadSchedule, match="not text"):
+    with pytest.raises(BadSchedule, match="not a string"):
         parse_cron(None)
 
 
 def test_256_characters_are_read_and_257_are_not() -> None:
     expr = ",".join(["*/1"] * 62) + " * * * *"
     assert parse_cron(expr.ljust(256)).canonical == "* * * * *"
-    with pytest.raises(BadSchedule, match="too many"):
+    with pytest.raises(BadSchedule, match="too long"):
         parse_cron(expr.ljust(257))
 
 

@@ -415,7 +415,7 @@ async def test_a_worker_serves_one_cluster_after_the_other() -> None:
     for _ in range(2):
         async with Cluster.embedded() as c:
             await c.serve(worker)
-            with pytest.raises(RuntimeError, match="serving already"):
+            with pytest.raises(RuntimeError, match="already running"):
                 await c.serve(worker)
             await c.client.create_job(Job(name="a/b", handler="nothing"))
             await c.client.trigger("a/b")

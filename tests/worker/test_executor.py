@@ -206,7 +206,7 @@ async def test_a_call_whose_end_cannot_be_told_holds_up_no_other(
     later = Call("d", works)
     runner.add([later])
     assert await ends(later) == [("done", None)]
-    assert caplog.text.count("its end could not be told") == 2
+    assert caplog.text.count("could not report the attempt's outcome") == 2
 
 
 async def test_a_call_that_cannot_begin_is_told_and_holds_up_no_other() -> None:

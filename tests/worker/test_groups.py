@@ -146,7 +146,7 @@ async def test_successes_travel_as_lists_and_all_but_the_named_ones_are_acknowle
             acks = worker_pb2.CompletionAcks(seq=frame.seq, items=named, rest_applied=True)
             stream.send(completion_acks=acks)
         await served.finished()  # nothing is left to be acknowledged
-    assert "a/b/2: the report under token 41 came too late" in caplog.text
+    assert "a/b/2: the report with token 41 came too late" in caplog.text
     assert "never acknowledged" not in caplog.text
 
 

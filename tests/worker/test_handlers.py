@@ -381,4 +381,4 @@ async def test_a_change_of_leader_is_one_line_in_the_log_of_a_worker(
             if record.name.partition(".")[0] == "tocsin"
         ]
         assert len(lines) == 1, lines
-        assert lines[0].startswith("in session with n2, leader of term 2, after ")
+        assert lines[0].startswith("connected to n2, leader of term 2, after ")

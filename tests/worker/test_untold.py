@@ -26,7 +26,7 @@ CASES: list[tuple[Callable[[], BaseException], str, str]] = [
     (lambda: AttemptFailed("x", kind=Textless), "process_handlers.Textless", "x"),  # type: ignore[arg-type]
     (lambda: SystemExit(SURROGATE), "SystemExit", WRITTEN),
     (lambda: SystemExit(Textless("x")), "SystemExit", "raised ValueError"),
-    (lambda: AttemptFailed("x", retry_after=3), UNREPORTABLE, "cannot be told"),  # type: ignore[arg-type]
+    (lambda: AttemptFailed("x", retry_after=3), UNREPORTABLE, "could not be formatted"),  # type: ignore[arg-type]
 ]
 
 
@@ -73,7 +73,7 @@ async def test_a_process_tells_of_an_error_without_a_text(kit: Any, case: str) -
     kind, message = {
         "surrogate": ("OSError", WRITTEN),
         "textless": ("Textless", "str() of Textless raised ValueError"),
-        "unreportable": (UNREPORTABLE, "cannot be told"),
+        "unreportable": (UNREPORTABLE, "could not be formatted"),
     }[case]
     node = await kit.node()
     worker = Worker([node.address], slots=1)
@@ -113,7 +113,7 @@ async def test_a_checkpoint_that_is_text_is_refused_where_it_is_saved(kit: Any) 
 
     @worker.handler
     async def work(ctx: Context) -> None:
-        with pytest.raises(TypeError, match="the checkpoint is text"):
+        with pytest.raises(TypeError, match="the checkpoint must be bytes"):
             await ctx.save_checkpoint_async("caf\udce9")  # type: ignore[arg-type]
 
     kit.serve(worker)

@@ -338,10 +338,10 @@ async def test_what_is_read_after_a_freeze_starts_only_if_the_leader_says_it_sti
     stream.assign(kit.item(RUN, 12), seq=2)
     await stream.report(RUN, 12)
     assert started == [12]
-    told = [record.getMessage() for record in caplog.records if "nothing ran" in record.msg]
+    told = [record.getMessage() for record in caplog.records if "stalled" in record.msg]
     assert len(told) == 1
     assert "for 60." in told[0]
-    assert "the machine slept" in told[0]  # time passed that is not in CLOCK_MONOTONIC
+    assert "the machine was suspended" in told[0]  # time passed that is not in CLOCK_MONOTONIC
 
 
 async def test_a_result_that_comes_after_the_lease_is_sent_and_its_refusal_logged(
@@ -800,11 +800,11 @@ async def test_sigterm_drains_and_a_second_one_stops_what_runs(kit: Any, tmp_pat
     assert (process.returncode, output.decode()) == (0, "left in good order\n"), told
     lines = [line.split(" ", 2)[2] for line in told.decode().splitlines()]  # after the time
     assert lines == [
-        f"INFO looks for the leader among {node.address}",
-        "INFO in session with n1, leader of term 1",
-        "INFO SIGTERM: takes no more runs, waits for those under way",
-        "INFO SIGTERM again: stops what is running",
-        "INFO a/b/1: attempt 1 stopped: the worker was told to stop at once",
+        f"INFO looking for the leader among {node.address}",
+        "INFO connected to n1, leader of term 1",
+        "INFO SIGTERM: draining; waiting for running attempts to finish",
+        "INFO SIGTERM again: stopping running attempts",
+        "INFO a/b/1: attempt 1 stopped: the worker is shutting down immediately",
     ]
 
 
@@ -814,7 +814,7 @@ def test_what_cannot_serve_is_refused_at_once() -> None:
     with pytest.raises(TypeError, match="queues"):
         Worker(["127.0.0.1:1"], queues="default")
     worker = Worker(["127.0.0.1:1"])
-    with pytest.raises(ValueError, match="not a handler's name"):
+    with pytest.raises(ValueError, match="not a valid handler name"):
         worker.add_handler("a b", _wait_for_ever)
     worker.add_handler("a", _wait_for_ever)
     with pytest.raises(ValueError, match="already"):

@@ -130,7 +130,7 @@ def _set(message: job_pb2.Job, name: str, value: object) -> None:
 
 
 def _to_after(after: After | str) -> job_pb2.After:
-    assert isinstance(after, After), "a Job turns names into values"
+    assert isinstance(after, After), "Job converts enum names to enum values"
     return job_pb2.After(job=after.job, condition=to_enum(job_pb2.AfterCondition, after.condition))
 
 
@@ -201,8 +201,8 @@ def to_payload(payload: bytes) -> bytes:
     """The same; a TypeError that says how it is made tells those who pass arguments."""
     if not isinstance(payload, bytes):
         raise TypeError(
-            f"payload: got {type(payload).__name__}, expected bytes: Job.json(region='eu') makes"
-            " them of keyword arguments"
+            f"payload: got {type(payload).__name__}, expected bytes; use Job.json(region='eu') to "
+            "encode keyword arguments"
         )
     return payload
 
@@ -257,7 +257,9 @@ def from_schedule(message: job_pb2.Schedule) -> Schedule:
             start_time=start_time,
             end_time=end_time,
         )
-    raise ValueError("this version of tocsin does not know that kind of schedule: upgrade it")
+    raise ValueError(
+        "this version of tocsin does not support this kind of schedule; upgrade tocsin"
+    )
 
 
 def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:

@@ -118,8 +118,8 @@ def _default_file() -> Path:
     path = Path(ENDPOINTS_FILE)
     if not path.is_file():
         raise ConfigError(
-            f"no cluster is named: set ${ENDPOINTS_VARIABLE} to host:port,host:port or to a file,"
-            f" pass endpoints, or work in a folder with {ENDPOINTS_FILE}"
+            f"no cluster is configured: set ${ENDPOINTS_VARIABLE} to host:port,host:port or to a "
+            f"file, pass endpoints, or run in a directory that contains {ENDPOINTS_FILE}"
         )
     return path
 
@@ -134,8 +134,8 @@ class _Forks:
     def check(cls) -> None:
         if cls.is_orphan:
             raise ConfigError(
-                "this process was forked after its parent had called a node, and grpc does not work"
-                " in such a child: fork before the first call, or start processes with 'spawn'"
+                "this process was forked after its parent had called a node, which grpc does not "
+                "support: fork before the first call, or start processes with 'spawn'"
             )
         cls.used = True
 
@@ -293,7 +293,7 @@ class Pool:
                     raise asyncio.CancelledError from error  # the read was cancelled, not broken
                 failure = self._decode(target, error)
             except TimeoutError:
-                failure = self._failure(target, "DEADLINE_EXCEEDED", "the node fell silent")
+                failure = self._failure(target, "DEADLINE_EXCEEDED", "the node stopped responding")
             finally:
                 call.cancel()
             again = retry.next(failure)
@@ -329,7 +329,7 @@ class Pool:
         except grpc.aio.AioRpcError as error:
             failure = self._decode(node, error)
         except TimeoutError:
-            failure = self._failure(node, "DEADLINE_EXCEEDED", "the node fell silent")
+            failure = self._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
         finally:
             call.cancel()
         raise self._final(failure, request, node, DOWNLOAD_SILENCE_MAX)
@@ -521,7 +521,7 @@ class Stream(Generic[_Req, _Resp]):
         except grpc.aio.AioRpcError as error:
             raise self._broken(error) from error
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
-            raise StreamBroken(self.failure("UNAVAILABLE", "the stream is over")) from error
+            raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
 
     async def finish(self) -> None:
         """Says that nothing more follows; the node then ends the stream."""
@@ -538,7 +538,7 @@ class Stream(Generic[_Req, _Resp]):
         """What the node said; where it said nothing, grpc may call a broken stream anything."""
         failure = self._pool._decode(self.node, error)
         if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
-            failure = self.failure("UNAVAILABLE", f"the stream broke: {failure.message}")
+            failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
         return StreamBroken(failure)
 
     def failure(self, code: str, message: str) -> Failure:
@@ -625,9 +625,9 @@ def _refuse_too_large(request: Any) -> None:
     size_bytes = request.ByteSize()
     if size_bytes > MESSAGE_BYTES_MAX:
         raise InvalidArgument(
-            f"the request has {size_bytes} bytes, and a message may have {MESSAGE_BYTES_MAX}",
+            f"the request is {size_bytes} bytes; the limit is {MESSAGE_BYTES_MAX}",
             reason="PAYLOAD_TOO_LARGE",
-            hint="keep what is large where the handler can fetch it, and pass on where that is",
+            hint="store large data where the handler can fetch it, and pass its location",
         )
 
 
@@ -639,8 +639,8 @@ def _too_large(failure: Failure) -> Failure:
     return _with(
         failure,
         code="INVALID_ARGUMENT",
-        message=f"a message may have {MESSAGE_BYTES_MAX} bytes: {failure.message}",
-        hint="send less at a time, and ask for less: smaller pages, fewer names",
+        message=f"the message size limit is {MESSAGE_BYTES_MAX} bytes: {failure.message}",
+        hint="send smaller batches or request smaller pages",
     )
 
 

@@ -117,7 +117,7 @@ def _pick(tree: Tree, faults: list[Fault]) -> tuple[str | None, dict[str, str]]:
         node_id = node.get("id") if isinstance(node, dict) else None
         address = node.get("api") if isinstance(node, dict) else None
         if not isinstance(node_id, str) or node_id in api:
-            expected = "an id that no other node has"
+            expected = "a unique node id"
             faults.append(Fault(f"nodes[{index}].id", f"got {shown(node_id)}, expected {expected}"))
         elif problem := _address_problem(address):
             faults.append(Fault(f"nodes[{index}].api", problem))

@@ -66,7 +66,7 @@ class Failure:
     def error(self, request_id: str | None) -> ApiError:
         """The exception for a failure that is not repeated."""
         return error_class(self.code, self.reason)(
-            self.message or f"the node answered {self.reason or self.code}",
+            self.message or f"the node returned {self.reason or self.code}",
             reason=self.reason,
             metadata=self.metadata,
             field=self.field_path,
@@ -79,7 +79,7 @@ class Failure:
         if self.reason:
             return f"{self.reason}: {self.message}" if self.message else self.reason
         if self.code == "DEADLINE_EXCEEDED":
-            return "no answer in time"
+            return "timed out"
         if "Connection refused" in self.message:
             return "connection refused"
         return self.message or self.code
@@ -148,12 +148,11 @@ def out_of_time(
     kind, hint = _kind_and_hint(failures, list(tried.values()), uncertain=uncertain)
     if uncertain:
         hint += (
-            f"; the change may have taken effect: repeat it with request_id={request_id!r},"
-            " or look whether it did"
+            f"; the change may have taken effect: check, or retry with request_id={request_id!r}"
         )
     reason = failures[-1].reason if failures else ""
     error = kind(
-        f"{what} found no answer within {timeout:g} s; {said or 'no node was tried'}",
+        f"{what} did not complete within {timeout:g} s; {said or 'no node was tried'}",
         reason=reason,
         metadata=failures[-1].metadata if failures else None,
         hint=hint,
@@ -174,18 +173,30 @@ def _kind_and_hint(
     if failures and failures[-1].reason == "OVERLOADED":
         # The last try wrote nothing; one before it may have.
         kind: type[ApiError] = OutcomeUnknown if uncertain else Overloaded
-        return kind, "the cluster has as much to do as it takes on; repeat later"
+        return kind, "the cluster is overloaded; retry later"
     if uncertain and any(failure.reason == "OUTCOME_UNKNOWN" for failure in failures):
-        return OutcomeUnknown, "the leader was lost while it worked on this"
+        return OutcomeUnknown, "the leader was lost during the request"
     if uncertain and any(_is_torn(failure) for failure in failures):
-        return OutcomeUnknown, "a connection broke while a node worked on this"
+        return OutcomeUnknown, "the connection was lost during the request"
     if any(failure.reason in _LEADERLESS for failure in last):
-        return NoLeader, "no node leads: see that a majority of the nodes is up (cluster status)"
+        return (
+            NoLeader,
+            "there is no leader: check that a majority of the nodes is up (cluster status)",
+        )
     if any(failure.code == "DEADLINE_EXCEEDED" for failure in last):
-        return DeadlineExceeded, "nodes do not answer: see whether they are frozen or overloaded"
+        return (
+            DeadlineExceeded,
+            "nodes are not responding: check whether they are frozen or overloaded",
+        )
     if any(failure.reason or _is_torn(failure) for failure in last):
-        return Unavailable, "nodes answer, and none can do it: see how they are (cluster status)"
-    return Unavailable, "no node can be reached: see that nodes are up and the addresses are right"
+        return (
+            Unavailable,
+            "no reachable node can serve the request: check their health (cluster status)",
+        )
+    return (
+        Unavailable,
+        "no node can be reached: check that the nodes are up and the addresses are correct",
+    )
 
 
 def is_leaderless(failure: Failure) -> bool:

@@ -49,7 +49,8 @@ async def save(
                 progress(size, part.total_bytes)
         if said != checksum.digest():
             raise ApiError(
-                f"the backup from {node_id} did not come whole ({size} bytes); take it again",
+                f"the backup from {node_id} is incomplete or corrupt ({size} bytes received); "
+                "retry",
                 reason="SNAPSHOT_CORRUPT",
             )
         await asyncio.to_thread(os.fsync, fd)

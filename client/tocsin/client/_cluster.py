@@ -25,7 +25,7 @@ class ClusterCalls(ServiceCalls):
         """
         if node_id is not None and node_id not in self._pool.nodes:
             known = ", ".join(self._pool.nodes)
-            raise ValueError(f"{node_id!r} is not a node of this cluster; there are: {known}")
+            raise ValueError(f"{node_id!r} is not a node of this cluster; known nodes: {known}")
         request = cluster_pb2.GetStatusRequest()
         response = await self._pool.call(
             lambda s: s.cluster.GetStatus, request, within=self.timeout, node=node_id
@@ -72,7 +72,7 @@ class ClusterCalls(ServiceCalls):
         node = node_id or self._pool.leader or self._pool.pick()
         if node not in self._pool.nodes:
             known = ", ".join(self._pool.nodes)
-            raise ValueError(f"{node!r} is not a node of this cluster; there are: {known}")
+            raise ValueError(f"{node!r} is not a node of this cluster; known nodes: {known}")
         request = cluster_pb2.StreamSnapshotRequest()
         parts = self._pool.download(lambda s: s.cluster.StreamSnapshot, request, node=node)
         return await _backup.save(parts, Path(path), node_id=node, progress=progress)

@@ -84,12 +84,14 @@ def job_of(
     """
     if isinstance(job, Job):
         if handler is not None or schedule != () or args is not None or fields:
-            raise TypeError("a Job says everything itself: give it, or a name and handler=...")
+            raise TypeError(
+                "a Job cannot be combined with other fields: pass a Job, or a name and handler=..."
+            )
         return job
     if handler is None:
         raise TypeError("apply_job takes a Job, or handler=... with a function or a name")
     if args is not None and "payload" in fields:
-        raise TypeError("args and payload are two ways to say the same: give one of them")
+        raise TypeError("args and payload are mutually exclusive")
     if isinstance(handler, str):
         name = handler
     else:
@@ -97,7 +99,7 @@ def job_of(
         if "queue" not in fields and queues and DEFAULT_QUEUE not in queues:
             fields = {**fields, "queue": _only(queues, name)}
         if args is not None and raw:
-            raise TypeError(f"handler {name!r} takes bytes as they are: give payload, not args")
+            raise TypeError(f"handler {name!r} takes raw bytes: pass payload, not args")
         if not raw and "payload" not in fields:
             _check_fit(handler, name, args or {})
     schedules = (schedule,) if isinstance(schedule, Cron | Every | At | str) else tuple(schedule)
@@ -110,7 +112,7 @@ def _only(queues: Sequence[str], name: str) -> str:
     if len(queues) > 1:
         told = " and ".join(map(repr, queues))
         raise NotAHandler(
-            f"the worker of handler {name!r} serves {told}: say which, as queue='...'"
+            f"the worker of handler {name!r} serves {told}: choose one with queue='...'"
         )
     return queues[0]
 
@@ -123,13 +125,12 @@ def _name_of(function: Callable[..., Any]) -> tuple[str, _Declared]:
     called = getattr(function, "__qualname__", None) or repr(function)
     if not names:
         raise NotAHandler(
-            f"{called} is not declared as a handler: put @worker.handler above it, or call "
-            "worker.add_handler, before the job is applied; handler='...' names one of another "
-            "program"
+            f"{called} is not declared as a handler: use @worker.handler or worker.add_handler "
+            "before applying the job, or pass handler='...' for a handler in another program"
         )
     if len(names) > 1:
         told = " and ".join(map(repr, sorted(names)))
-        raise NotAHandler(f"{called} is declared as {told}: say which, as handler='...'")
+        raise NotAHandler(f"{called} is declared as {told}: choose one with handler='...'")
     return next(iter(names.items()))
 
 
@@ -137,7 +138,7 @@ def _check_fit(function: Callable[..., Any], name: str, args: Mapping[str, Any])
     try:
         inspect.signature(function).bind(None, **args)
     except TypeError as error:
-        raise TypeError(f"args do not fit handler {name!r}: {error}") from None
+        raise TypeError(f"args do not match the parameters of handler {name!r}: {error}") from None
     except ValueError:
         return  # a function that cannot be looked into
 

@@ -161,7 +161,7 @@ class _Line:
         return failure
 
     async def _write(self, stream: TriggerStream, reading: asyncio.Task[Failure]) -> Failure | None:
-        silent = stream.failure("DEADLINE_EXCEEDED", "the node fell silent")
+        silent = stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
         while not reading.done():
             self._wake.clear()
             message = self._next_message()

@@ -180,8 +180,8 @@ async def trigger_all(
         error = open_[0]
         error.request_id = request_id
         error.add_note(
-            f"{len(made)} of {len(triggers)} runs are known to be made; repeat the whole call with "
-            f"request_id={request_id!r}, which makes each run once"
+            f"{len(made)} of {len(triggers)} runs are confirmed; retry the whole call with "
+            f"request_id={request_id!r}, which creates no duplicates"
         )
         raise error
     return AsyncTriggeredRuns(made, refused, client)

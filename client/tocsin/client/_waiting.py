@@ -45,7 +45,7 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
         async with asyncio.timeout(timeout):
             return await _read(source, name)
     except TimeoutError:
-        message = f"nobody could be asked about {name} for {timeout:g} s"
+        message = f"could not read {name} from any node within {timeout:g} s"
         raise WaitTimeout(message, runs=()) from None
 
 

@@ -93,7 +93,7 @@ class Retry:
             raise ValueError(f"max_attempts is {self.max_attempts}: it must be at least 1")
         for kind in self.give_up_on:
             if not (isinstance(kind, type) and issubclass(kind, BaseException)):
-                raise TypeError(f"give_up_on holds {kind!r}: it takes exception classes")
+                raise TypeError(f"give_up_on contains {kind!r}, expected exception classes")
 
     def failure(self, error: BaseException, attempt: int) -> AttemptFailed:
         """What an attempt that raised is reported as."""
@@ -138,13 +138,13 @@ class Handler:
             raise ValueError(f"timeout is {self.timeout}: it must be above zero")
         if self.is_async and (self.in_process or self.interrupt):
             raise ValueError(
-                f"handler {self.name!r} is async: it is cancelled on the loop where it runs; "
-                "executor='process' and interrupt=True are for plain functions"
+                f"handler {self.name!r} is async and is cancelled on its event loop; "
+                "executor='process' and interrupt=True apply only to plain functions"
             )
         if self.in_process and not _process.is_importable(self.function):
             raise ValueError(
-                f"handler {self.name!r} cannot be found by its name in another process: "
-                "executor='process' needs a function at the top level of a module"
+                f"handler {self.name!r} cannot be imported by another process: executor='process' "
+                "needs a function at the top level of a module"
             )
 
 
@@ -210,7 +210,7 @@ class Attempt(Control):
         if now >= self._lease.deadline:
             return LeaseLost("the lease was not renewed in time")
         if now >= self._timeout_time:
-            return TimedOut("the attempt timeout has passed")
+            return TimedOut("the attempt timed out")
         return None
 
     def field(self, name: str) -> object:
@@ -281,7 +281,7 @@ class Attempt(Control):
 
     def begin(self) -> Coroutine[Any, Any, Any] | None:
         lease, handler = self._lease, self._handler
-        assert handler is not None, "only what has a handler is called"
+        assert handler is not None, "the attempt has no handler"
         lease.begun = now = self._clock()
         if now - lease.received > START_WITHIN:
             self._end_soon(self._unstarted())
@@ -319,7 +319,7 @@ class Attempt(Control):
             except BaseException as unfit:
                 report = self.from_error(unfit)
         elif isinstance(error, SystemExit):
-            exits = AttemptFailed(f"the handler exits: {text_of(error)}", kind="SystemExit")
+            exits = AttemptFailed(f"the handler exited: {text_of(error)}", kind="SystemExit")
             exits.__cause__ = error
             report = self.from_error(exits)
         else:
@@ -336,7 +336,7 @@ class Attempt(Control):
         self._host.ends.put([(self._lease, report)])
 
     def _known_handler(self) -> Handler:
-        assert self._handler is not None, "only what has a handler is called"
+        assert self._handler is not None, "the attempt has no handler"
         return self._handler
 
     def _call(self, handler: Handler, context: Context) -> Callable[[], Any]:
@@ -378,7 +378,7 @@ class Attempt(Control):
             return self._from_error(error)
         except BaseException:
             with contextlib.suppress(Exception):
-                log.exception("%s: what the handler raised cannot be told", self.name)
+                log.exception("%s: could not format the handler's exception", self.name)
             return self.failed(UNREPORTABLE, _process.UNREPORTABLE_MESSAGE, retryable=True)
 
     def _from_error(self, error: BaseException) -> Item:
@@ -389,7 +389,7 @@ class Attempt(Control):
         if isinstance(error, ControlFlow):
             cause = error
         elif cause is not None and not isinstance(error, asyncio.CancelledError):
-            log.warning("%s: raised while it was stopped", run, exc_info=error)
+            log.warning("%s: the handler raised an exception while stopping", run, exc_info=error)
         if cause is not None:
             return self._from_stop(cause)
         if not isinstance(error, AttemptFailed):
@@ -448,7 +448,7 @@ def call_arguments(
         ) from None
     if not isinstance(arguments, dict):
         raise AttemptFailed(
-            "the payload is not a JSON object, so it names no arguments",
+            "the payload is not a JSON object, so it cannot be passed as arguments",
             kind=PAYLOAD_INVALID,
             retryable=False,
         )
@@ -457,7 +457,7 @@ def call_arguments(
     except TypeError as error:
         # Another worker, of a newer version, may take them: so another attempt can help.
         raise AttemptFailed(
-            f"the payload does not fit handler {name!r}: {error}",
+            f"the payload does not match the parameters of handler {name!r}: {error}",
             kind=ARGUMENTS_INVALID,
         ) from None
     return functools.partial(function, context, **arguments)
@@ -496,14 +496,14 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
             result = json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
         except (TypeError, ValueError) as error:
             raise AttemptFailed(
-                f"the handler returned what is not JSON: {error}",
+                f"the handler's result is not JSON serializable: {error}",
                 kind=RESULT_INVALID,
                 retryable=False,
             ) from None
     if len(result) > RESULT_BYTES_MAX:
         raise AttemptFailed(
-            f"the handler returned {len(result)} bytes; at most {RESULT_BYTES_MAX} are kept:"
-            " store the rest elsewhere and return where",
+            f"the handler returned {len(result)} bytes; the limit is {RESULT_BYTES_MAX}: store "
+            "the result elsewhere and return its location",
             kind=RESULT_INVALID,
             retryable=False,
         )

@@ -54,7 +54,7 @@ class Connection:
     def start(self) -> None:
         """Marks the start of the search for a leader."""
         self._alone_since = self._clock()
-        log.info("looks for the leader among %s", ", ".join(self._pool.nodes.values()))
+        log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
 
     async def close(self) -> None:
         await self._pool.close()
@@ -70,7 +70,7 @@ class Connection:
                 first = await stream.read()
         except TimeoutError:
             stream.cancel()
-            return stream.failure("DEADLINE_EXCEEDED", "the node does not answer")
+            return stream.failure("DEADLINE_EXCEEDED", "the node did not respond")
         except StreamBroken as broken:
             return broken.failure
         if first is None:
@@ -113,7 +113,7 @@ class Connection:
     def redirected(self, stream: SessionStream, frame: worker_pb2.SessionResponse) -> Failure:
         """Converts a Redirect, or an unexpected first frame, to a failure."""
         if not frame.HasField("redirect"):
-            kind = frame.WhichOneof("msg") or "nothing known"
+            kind = frame.WhichOneof("msg") or "of an unknown kind"
             return stream.failure("INTERNAL", f"the first frame was {kind}, not welcome")
         to = frame.redirect
         return Failure(
@@ -121,7 +121,7 @@ class Connection:
             address=self._pool.nodes[stream.node],
             code="UNAVAILABLE",
             reason="NOT_LEADER" if to.leader_id else "NO_LEADER",
-            message="this node does not lead",
+            message="this node is not the leader",
             metadata={"leader_id": to.leader_id, "leader_address": to.leader_address},
             retry_after=_convert.seconds(to.retry_after) if to.HasField("retry_after") else None,
         )
@@ -139,16 +139,16 @@ class Connection:
                 self.frame_time = max(self.frame_time, now - SILENCE_MAX + 4 * TICK)
             before = now
             if now - self.frame_time > SILENCE_MAX:
-                return stream.failure("DEADLINE_EXCEEDED", "the node fell silent")
+                return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
 
     def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
         """One line for each change of leader, however many nodes were asked meanwhile."""
         if self._left is None:
-            log.info("in session with %s, leader of term %d", welcome.node_id, welcome.term)
+            log.info("connected to %s, leader of term %d", welcome.node_id, welcome.term)
             return
         (since, failure), self._left = self._left, None
         log.info(
-            "in session with %s, leader of term %d, after %.1f s without (%s: %s)",
+            "connected to %s, leader of term %d, after %.1f s disconnected (%s: %s)",
             welcome.node_id,
             welcome.term,
             self._clock() - since,

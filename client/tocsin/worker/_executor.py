@@ -122,7 +122,7 @@ class Runner:
 
     async def _take(self, turn: object) -> None:
         task = asyncio.current_task()
-        assert task is not None, "this runs as a task"
+        assert task is not None, "must run inside an asyncio task"
         until = time.monotonic() + SLICE_S
         while self._calls:
             call = self._calls.popleft()
@@ -185,7 +185,7 @@ def _done(call: Call, value: Any, error: BaseException | None) -> None:
     except KeyboardInterrupt:
         raise
     except BaseException:
-        log.exception("%s: its end could not be told", call.name)
+        log.exception("%s: could not report the attempt's outcome", call.name)
     if isinstance(error, KeyboardInterrupt):
         raise error
 

@@ -37,7 +37,7 @@ from tocsin.worker._text import text_of
 POLL = 0.1  # seconds between two looks at whether the attempt is to stop
 PROCESS_DIED = "process-died"
 UNREPORTABLE = "unreportable"
-UNREPORTABLE_MESSAGE = "the handler failed, and what it raised cannot be told"
+UNREPORTABLE_MESSAGE = "the handler failed with an exception that could not be formatted"
 EXIT_ALONE = 70  # exit code of a child that ended itself, because nobody speaks for it any more
 
 Call = Callable[[Context], bytes]

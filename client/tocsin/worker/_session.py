@@ -190,7 +190,7 @@ class Session:
             await self._connection.close()
         if self._unacknowledged:
             log.warning(
-                "%d reports were never acknowledged; their runs will be tried again",
+                "%d reports were never acknowledged; their runs will be retried",
                 len(self._unacknowledged),
             )
 
@@ -212,7 +212,7 @@ class Session:
     def _is_reported(self, key: Key, report: Report) -> bool:
         """Whether the leader is to hear of the end of an attempt, which has just come."""
         if key in self._checkpoints.pending:
-            self._checkpoints.finish(key, LeaseLost("the attempt is over"))
+            self._checkpoints.finish(key, LeaseLost("the attempt has ended"))
         if key in self._void:
             self._void.discard(key)
             self._lost.discard(key)
@@ -272,7 +272,7 @@ class Session:
                 if isinstance(error, StreamBroken):
                     return error.failure
                 raise error
-        raise AssertionError("one of the tasks is done")
+        raise AssertionError("no stream task has finished")
 
     def _begin_stream(self) -> None:
         """Forgets what belonged to the stream before: numbers, and what was sent on it."""
@@ -351,7 +351,7 @@ class Session:
         is sent any more.
         """
         log.warning(
-            "the cluster was restored or made anew: %d attempts stop, %d reports are dropped",
+            "the cluster was restored or recreated: stopping %d attempts, dropping %d reports",
             len(self._running),
             len(self._unacknowledged),
         )
@@ -474,12 +474,12 @@ class Session:
             if outcome == worker_pb2.COMPLETION_OUTCOME_FENCED:
                 newer = item.current_token != key[1]
                 log.warning(
-                    "%s: the report under token %d came too late and was refused: %s",
+                    "%s: the report with token %d came too late and was rejected: %s",
                     *key,
                     f"token {item.current_token} is newer" if newer else "its lease had ended",
                 )
             elif outcome == worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND:
-                log.warning("%s: the run is gone, its report was dropped", key[0])
+                log.warning("%s: the run no longer exists; its report was dropped", key[0])
         if frame.rest_applied:
             keys = [lease.key for lease, _ in sent]
             self.table.drop(*keys)
@@ -496,7 +496,7 @@ class Session:
             within = f" within {seconds:g} s"
             asked = self._clock() + seconds
             self._drain_time = asked if self._drain_time is None else min(asked, self._drain_time)
-        log.info("the cluster asks this worker to leave%s: %s", within, drain.reason)
+        log.info("the cluster asked this worker to drain%s: %s", within, drain.reason)
         self._drain_sent = False  # the leader waits for an answer to each
         self.drain(drain.reason)
         self._wake_up()
@@ -641,7 +641,7 @@ class Session:
 
     def _save(self, key: Key, data: bytes, saved: concurrent.futures.Future[None]) -> None:
         if key not in self._running or key in self._lost:
-            saved.set_exception(LeaseLost("the lease is over"))
+            saved.set_exception(LeaseLost("the lease has ended"))
             return
         self._checkpoints.add(key, data, saved)
         self._wake_up()
@@ -723,15 +723,17 @@ class Session:
     def _tell_of_stall(self, now: float) -> None:
         """Says for how long nothing here ran, and what of it the machine slept."""
         slept = now - self._awake - (time.monotonic() - self._awake_monotonic)
-        why = "the machine slept" if slept > STALL else "this process was stopped or starved"
+        why = (
+            "the machine was suspended"
+            if slept > STALL
+            else "this process was stopped or starved of CPU"
+        )
         held = len(self.table)
         log.warning(
-            "nothing ran here for %.1f s: %s. %s",
+            "the worker stalled for %.1f s: %s. %s",
             now - self._awake,
             why,
-            f"The leader is asked which of {held} leases still count"
-            if held
-            else "It holds no lease",
+            f"Revalidating {held} leases with the leader" if held else "It holds no leases",
         )
 
     def _start_waiting(self) -> None:
@@ -777,7 +779,7 @@ class Session:
         self._checkpoints.finish(key, LeaseLost("the leader has ended the lease"))
         attempt = self._running.get(key)
         if attempt is not None:
-            log.warning("%s: the lease under token %d is lost", *key)
+            log.warning("%s: the lease with token %d was lost", *key)
             self._lost.add(key)
             attempt.stop(LeaseLost("the leader has ended the lease"))
 
@@ -788,10 +790,10 @@ class Session:
             if attempt is None:
                 continue
             if end is End.TIMED_OUT:
-                attempt.stop(TimedOut("the attempt timeout has passed"))
+                attempt.stop(TimedOut("the attempt timed out"))
                 continue
             why = "was not renewed" if lease.confirmed else "was never confirmed"
-            log.warning("%s: the lease under token %d %s", *lease.key, why)
+            log.warning("%s: the lease with token %d %s", *lease.key, why)
             attempt.stop(LeaseLost(f"the lease {why} in time"))
         while self._waiting and now - self._waiting[0][0].received > START_WITHIN:
             self._release(self._waiting.popleft()[0])
@@ -800,13 +802,13 @@ class Session:
         """Stops what a drain has given no more time to."""
         late = self._drain_time is not None and self._clock() >= self._drain_time
         if late and self._abort_time is None:
-            log.info("the time to finish is over: stops what is running")
+            log.info("the drain deadline has passed; stopping running attempts")
             self._stop_all()
 
     def _stop_all(self) -> None:
         self._abort_time = self._clock() + ABORT_WITHIN
         for attempt in list(self._running.values()):
-            attempt.stop(Draining("the worker was told to stop at once"))
+            attempt.stop(Draining("the worker is shutting down immediately"))
         self._wake_up()
 
     # Clocks

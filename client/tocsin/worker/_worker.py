@@ -83,7 +83,7 @@ class Worker:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
-            raise TypeError(f"queues is a text: write [{queues!r}]")
+            raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         self.endpoints = endpoints
         self.queues = tuple(queues)
         self.slots = slots
@@ -164,11 +164,13 @@ class Worker:
                 killed. One that has lost its lease is killed at once.
         """
         if not _HANDLER_NAME.fullmatch(name):
-            raise ValueError(f"{name!r} is not a handler's name: use 1 to 128 of A-Za-z0-9._:-")
+            raise ValueError(
+                f"{name!r} is not a valid handler name: use 1 to 128 characters from A-Za-z0-9._:-"
+            )
         if name in self._handlers:
-            raise ValueError(f"there is a handler called {name!r} already")
+            raise ValueError(f"a handler called {name!r} is already registered")
         if executor not in ("thread", "process"):
-            raise ValueError(f"executor is {executor!r}: it is 'thread' or 'process'")
+            raise ValueError(f"executor is {executor!r}: it must be 'thread' or 'process'")
         self._handlers[name] = Handler(
             name=name,
             function=function,
@@ -256,9 +258,9 @@ class Worker:
     ) -> Session:
         """A session that the caller runs; async handlers run on the calling loop."""
         if self._session is not None:
-            raise RuntimeError("this worker is serving already")
+            raise RuntimeError("this worker is already running")
         if not self._handlers:
-            raise RuntimeError("this worker has no handlers: add one before it serves")
+            raise RuntimeError("this worker has no handlers: add one before starting it")
         self._loop = asyncio.get_running_loop()
         self._setting = setting or Setting(clock=self._clock)
         clock = self._setting.clock
@@ -285,10 +287,10 @@ class Worker:
             received.append(number)
             name = signal.Signals(number).name
             if len(received) == 1:
-                log.info("%s: takes no more runs, waits for those under way", name)
+                log.info("%s: draining; waiting for running attempts to finish", name)
                 self.drain(name)
             else:
-                log.info("%s again: stops what is running", name)
+                log.info("%s again: stopping running attempts", name)
                 self.abort()
                 for other in signals:
                     loop.remove_signal_handler(other)
@@ -370,8 +372,8 @@ class Worker:
         try:
             thread.start()
         except RuntimeError as error:  # the machine gives no further ones
-            log.error("%s: no thread for it: %s", attempt.name, error)
-            message = f"worker {self.worker_id} could start no thread: {error}"
+            log.error("%s: could not start a thread: %s", attempt.name, error)
+            message = f"worker {self.worker_id} could not start a thread: {error}"
             attempt.end(attempt.failed(NO_THREAD, message, retryable=True))
 
 
@@ -380,7 +382,7 @@ def _check_encodable(name: str, text: str) -> None:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ValueError(f"{name} has {text!r}, which cannot be encoded as UTF-8") from None
+        raise ValueError(f"{name} contains {text!r}, which cannot be encoded as UTF-8") from None
 
 
 @contextlib.contextmanager

@@ -59,9 +59,9 @@ def resolved(host: str, port: int, policy: AddressPolicy) -> list[tuple[int, tup
     ]
     if not allowed:
         shown = ", ".join(sorted({str(address[0]) for _, _, _, _, address in found}))
-        subject = host if shown == host.strip("[]") else f"{host} is {shown}, which"
+        subject = host if shown == host.strip("[]") else f"{host} resolves to {shown}, which"
         raise AddressRefused(
-            f"{subject} is not public: a worker calls it only if it is started with --allow-network"
+            f"{subject} is not public: start the worker with --allow-network to allow it"
         )
     return allowed
 

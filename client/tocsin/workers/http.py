@@ -185,7 +185,7 @@ class _Call:
             response = connection.getresponse()
             data, truncated = _read(response)
             if self._cut:
-                raise TimeoutError("cut while it was read")
+                raise TimeoutError("aborted while reading the response")
             return (
                 response.status,
                 response.getheader("Location", ""),
@@ -217,7 +217,9 @@ class _Call:
                 self._use(raw)
                 raw.connect(address)
                 if not self._policy.allows(str(raw.getpeername()[0])):
-                    raise AddressRefused(f"{host} is not what it was when it was looked up")
+                    raise AddressRefused(
+                        f"the connected address of {host} differs from its resolved address"
+                    )
                 if not secure:
                     return raw
                 wrapped = self._tls.wrap_socket(
@@ -231,16 +233,14 @@ class _Call:
                 if isinstance(failed, ssl.SSLError) or not isinstance(failed, OSError) or self._cut:
                     raise
                 error = failed
-        raise error or OSError("the name stands for no address")
+        raise error or OSError("the host name did not resolve to any address")
 
     def _redirected(self, url: str, location: str) -> str:
         target = urllib.parse.urldefrag(urllib.parse.urljoin(url, location)).url
         try:
             parts = check_url(target)
         except HttpPayloadError as error:
-            raise Permanent(
-                f"redirected to what cannot be asked: {error}", kind="bad-redirect"
-            ) from None
+            raise Permanent(f"redirected to an invalid URL: {error}", kind="bad-redirect") from None
         if urllib.parse.urlsplit(url).scheme == "https" and parts.scheme != "https":
             raise Permanent("redirected from https to http", kind="bad-redirect")
         return target
@@ -252,7 +252,7 @@ class _Call:
         with self._lock:
             self._socket = sock
             if self._cut:
-                raise TimeoutError("cut before it began")
+                raise TimeoutError("aborted before the request was sent")
             sock.settimeout(max(0.001, self._end - time.monotonic()))
 
     def _close(self) -> None:
@@ -282,7 +282,7 @@ class _Call:
         if not self._payload.is_expected(status):
             shown = text[:ERROR_BODY_BYTES].strip()
             reason = http.client.responses.get(status, "")
-            message = f"{self._payload.method} {url} answered {status} {reason}".rstrip()
+            message = f"{self._payload.method} {url} returned {status} {reason}".rstrip()
             retryable = self._payload.is_retryable(status)
             raise AttemptFailed(
                 f"{message}\n{shown}" if shown else message,
@@ -297,13 +297,13 @@ class _Call:
         if self._late or isinstance(error, TimeoutError):
             seconds = self._end - self._began
             return AttemptFailed(
-                f"{what}: no answer within {seconds:g} s", kind="request-timed-out"
+                f"{what}: no response within {seconds:g} s", kind="request-timed-out"
             )
         if isinstance(error, ssl.SSLError):
             return AttemptFailed(f"{what}: {error}", kind="tls-failed")
         if isinstance(error, http.client.HTTPException | ValueError):
             told = f"{type(error).__name__}: {error}"
-            return AttemptFailed(f"{what}: what came is no answer: {told}", kind="bad-response")
+            return AttemptFailed(f"{what}: invalid HTTP response: {told}", kind="bad-response")
         return AttemptFailed(f"{what}: {error}", kind="connect-failed")
 
 

@@ -120,9 +120,9 @@ class HttpPayload:
         unknown = sorted(set(value) - set(cls.__dataclass_fields__))
         if unknown:
             known = ", ".join(sorted(cls.__dataclass_fields__))
-            raise HttpPayloadError(f"{unknown[0]}: there is no such part; there are {known}")
+            raise HttpPayloadError(f"{unknown[0]}: unknown field; valid fields: {known}")
         if "url" not in value:
-            raise HttpPayloadError("url: it is missing")
+            raise HttpPayloadError("url: required field is missing")
         return cls(**value)
 
     def to_json_bytes(self) -> bytes:
@@ -143,17 +143,19 @@ class HttpPayload:
 
     def _check_headers(self) -> None:
         if not isinstance(self.headers, Mapping):
-            raise _wrong("headers", self.headers, "an object of names and texts")
+            raise _wrong("headers", self.headers, "an object with string values")
         if len(self.headers) > HEADERS_MAX:
-            raise _wrong("headers", f"{len(self.headers)} of them", f"at most {HEADERS_MAX}")
+            raise _wrong("headers", f"{len(self.headers)} headers", f"at most {HEADERS_MAX}")
         for name, value in self.headers.items():
             where = f"headers.{name}"
             if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
-                raise _wrong("headers", name, "the name of a header")
+                raise _wrong("headers", name, "a valid header name")
             if name.lower() in _OWN_HEADERS or name.lower().startswith("tocsin-"):
                 raise _wrong(where, value, "none: the worker sets this header itself")
             if not isinstance(value, str) or not _is_header_text(value):
-                raise _wrong(where, value, f"at most {HEADER_LENGTH_MAX} of Latin-1 on one line")
+                raise _wrong(
+                    where, value, f"at most {HEADER_LENGTH_MAX} Latin-1 characters on one line"
+                )
             _check_places(where, value)
 
 
@@ -164,7 +166,7 @@ def check_url(url: object) -> urllib.parse.SplitResult:
         raise _wrong("url", url, allowed)
     plain = _PLACE.sub("x", url)
     if not plain.isascii() or any(character <= " " or character == "\x7f" for character in plain):
-        raise _wrong("url", url, f"{allowed}; others percent-encoded")
+        raise _wrong("url", url, f"{allowed}; percent-encode other characters")
     try:
         parts = urllib.parse.urlsplit(url)
         port = parts.port
@@ -173,9 +175,9 @@ def check_url(url: object) -> urllib.parse.SplitResult:
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0:
         raise _wrong("url", url, allowed)
     if "@" in parts.netloc:
-        raise _wrong("url", url, "no name or password; send them in a header")
+        raise _wrong("url", url, "no user name or password; send credentials in a header")
     if "{" in parts.netloc or "}" in parts.netloc:
-        raise _wrong("url", url, "a host without places to fill in")
+        raise _wrong("url", url, "a host without placeholders")
     _check_places("url", url)
     return parts
 

@@ -79,7 +79,7 @@ def create_notify_worker(
         if target.webhook is None:
             if not allow_commands:
                 raise AttemptFailed(
-                    "this sender runs no commands: start it with --allow-commands",
+                    "commands are disabled on this sender: start it with --allow-commands",
                     kind="commands-refused",
                 )
             return _run(context, target.command, body)

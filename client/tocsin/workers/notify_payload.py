@@ -24,7 +24,7 @@ ARGUMENTS_MAX = 64
 ARGUMENT_CHARS_MAX = 4_096
 TIMEOUT_S = 30.0
 SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_NAME_ALLOWED = "the name of a secret, 1 to 63 of A-Z a-z 0-9 . _ -"
+_NAME_ALLOWED = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
 _SIGNED_HEADERS = "webhook-"
 
 
@@ -57,10 +57,10 @@ class Webhook:
             raise NotifyPayloadError(f"webhook.{error}") from None
         for name in self.headers:
             if name.lower().startswith(_SIGNED_HEADERS):
-                raise NotifyPayloadError(f"webhook.headers: the sender itself sets {name}")
+                raise NotifyPayloadError(f"webhook.headers: {name} is reserved for the sender")
         for where, text in (("url", self.url), *self.headers.items()):
             if "{{" in text:
-                raise NotifyPayloadError(f"webhook.{where}: places are not filled in here")
+                raise NotifyPayloadError(f"webhook.{where}: placeholders are not supported here")
         if not isinstance(self.secret, str) or (
             self.secret and not SECRET_NAME.fullmatch(self.secret)
         ):
@@ -76,11 +76,11 @@ class NotifyPayload:
 
     def __post_init__(self) -> None:
         if (self.webhook is None) == (not self.command):
-            raise NotifyPayloadError("expected one of webhook and command")
+            raise NotifyPayloadError("expected exactly one of webhook and command")
         if isinstance(self.command, str) or not isinstance(self.command, Sequence):
             raise NotifyPayloadError("command: expected a list of a program and its arguments")
         if len(self.command) > ARGUMENTS_MAX:
-            raise NotifyPayloadError(f"command: expected at most {ARGUMENTS_MAX} parts")
+            raise NotifyPayloadError(f"command: expected at most {ARGUMENTS_MAX} items")
         for number, part in enumerate(self.command):
             if not isinstance(part, str) or "\0" in part or len(part) > ARGUMENT_CHARS_MAX:
                 raise NotifyPayloadError(
@@ -116,7 +116,7 @@ class NotifyPayload:
         if hook is not None:
             _check_keys("webhook", hook, Webhook)
             if "url" not in hook:
-                raise NotifyPayloadError("webhook.url: it is missing")
+                raise NotifyPayloadError("webhook.url: required field is missing")
             hook = Webhook(**hook)
         return cls(webhook=hook, command=value.get("command", ()))
 
@@ -128,4 +128,6 @@ def _check_keys(where: str, value: Any, kind: type[NotifyPayload | Webhook]) -> 
         raise NotifyPayloadError(f"{place}expected an object with {', '.join(known)}")
     for name in value:
         if name not in known:
-            raise NotifyPayloadError(f"{place}there is no {name!r}; there are {', '.join(known)}")
+            raise NotifyPayloadError(
+                f"{place}unknown field {name!r}; valid fields: {', '.join(known)}"
+            )

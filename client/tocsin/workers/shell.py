@@ -242,7 +242,7 @@ class _Command:
 
     def _follow(self, process: subprocess.Popen[bytes], pidfd: int | None, wake: int) -> None:
         """Reads output and carries out stops until the shell has exited."""
-        assert process.stdout is not None, "it was started with a pipe"
+        assert process.stdout is not None, "the process has no pipe"
         stdout = process.stdout.fileno()
         os.set_blocking(stdout, False)
         with selectors.DefaultSelector() as selector:

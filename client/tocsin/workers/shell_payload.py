@@ -61,7 +61,8 @@ class ShellPayload:
         for name, value in self.env.items():
             if not isinstance(name, str) or not ENV_NAME.fullmatch(name):
                 raise ShellPayloadError(
-                    f"env: got the name {name!r}, expected letters, digits and _, not digit first"
+                    f"env: got the name {name!r}, expected letters, digits and _, not starting "
+                    "with a digit"
                 )
             _check_text(f"env.{name}", value)
         if self.stdin is not None:
@@ -111,11 +112,11 @@ def _check_text(name: str, value: object, *, null_allowed: bool = False) -> None
         raise ShellPayloadError(f"{name}: got {_kind(value)}, expected text")
     # A process takes no NUL in its arguments or environment; a lone surrogate has no UTF-8.
     if "\0" in value and not null_allowed:
-        raise ShellPayloadError(f"{name}: got text with a NUL character, expected text without")
+        raise ShellPayloadError(f"{name}: must not contain a NUL character")
     try:
         value.encode()
     except UnicodeEncodeError as error:
-        raise ShellPayloadError(f"{name}: got text that has no UTF-8 form ({error})") from error
+        raise ShellPayloadError(f"{name}: cannot be encoded as UTF-8 ({error})") from error
 
 
 def _check_path(name: str, value: object) -> None:

@@ -147,7 +147,7 @@ def _hole(found: Audit, times: _Times, *, before_ms: int) -> Iterator[Audit]:
     taken = yield from _take(found, times, before_ms - 1)
     if taken:
         first_ms, count = taken[0][0], len(taken)
-        message = f"{count} nominal times from {utc_name(first_ms)} on have no outcome"
+        message = f"{count} nominal times starting at {utc_name(first_ms)} have no outcome"
         found.add(FaultKind.HOLE, first_ms, taken[-1][0], count, message)
 
 
@@ -162,20 +162,22 @@ def _compare(found: Audit, times: _Times, kept: Range) -> Iterator[Audit]:
     name = f"the range from {utc_name(kept.from_ms)} ({kept.outcome})"
     strange = sum(version != kept.version for _, version in taken)
     if strange:
-        message = f"{name} was decided under version {kept.version}, which did not govern it"
+        message = f"{name} was decided under version {kept.version}, which was not in effect then"
         found.add(FaultKind.VERSION, kept.from_ms, kept.to_ms, strange, message)
     ends = (taken[0][0], taken[-1][0]) if taken else None
     if whole and ends != (kept.from_ms, kept.to_ms):
-        message = f"{name} begins or ends beside the schedule, or holds no nominal time"
+        message = f"{name} does not start and end on the schedule, or contains no nominal time"
         found.add(FaultKind.EXTRA, kept.from_ms, kept.to_ms, 0, message)
     wrong = [time_ms for time_ms, version in taken if not times.agrees(kept, time_ms, version)]
     if wrong:
-        message = f"{name} holds {len(wrong)} nominal times that the calendars say otherwise of"
+        message = (
+            f"{name} contains {len(wrong)} nominal times whose outcome conflicts with the calendars"
+        )
         found.add(FaultKind.EXCLUSION, wrong[0], wrong[-1], len(wrong), message)
     count = len(taken)
     least = min(count, COUNT_EXACT_MAX)
     if whole and not least <= kept.count <= count:
-        message = f"{name} counts {kept.count} nominal times and holds {count}"
+        message = f"{name} records {kept.count} nominal times but contains {count}"
         found.add(FaultKind.COUNT, kept.from_ms, kept.to_ms, count, message)
 
 

@@ -41,20 +41,20 @@ from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, p
 NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # how far away a neighbouring time is looked for
 
 _OUTCOME_WORDS = {
-    Outcome.RUN: "it got a run of its own",
-    Outcome.MISSED: "it was noticed too late and the misfire policy is to skip",
+    Outcome.RUN: "a run was created for this occurrence",
+    Outcome.MISSED: "missed: the occurrence was noticed too late and the misfire policy is to skip",
 }
 _SKIP_WORDS = {
     "overlap": "skipped: another run of the job was active, and its overlap policy is to skip",
-    "deadline": "skipped: its start deadline passed before a worker had room for it",
+    "deadline": "skipped: its start deadline passed before a worker had a free slot",
     "pause": "skipped: the job was paused, and was changed before it was resumed",
     EXCLUDED: "skipped: a calendar of the job excludes it",
 }
 _ATTEMPT_WORDS = {
     AttemptOutcome.SUCCEEDED: "succeeded",
     AttemptOutcome.FAILED: "failed",
-    AttemptOutcome.LEASE_EXPIRED: "ended because the worker fell silent and its lease expired",
-    AttemptOutcome.RELEASED: "was given back without having begun",
+    AttemptOutcome.LEASE_EXPIRED: "ended because its lease expired without a heartbeat",
+    AttemptOutcome.RELEASED: "was released before it started",
     AttemptOutcome.CANCELLED: "was stopped because the run was cancelled",
 }
 
@@ -117,14 +117,14 @@ def instants_of(job: Job, local: datetime) -> tuple[list[int], Step | None]:
     )
     shown = f"{local:%Y-%m-%d %H:%M:%S}"
     if len(found) == 2:
-        note = f"the clock of {key} shows {shown} twice: it is put back"
+        note = f"in {key}, {shown} occurs twice because the clock is set back"
         return [each * SECOND_MS for each in found], Step("clock-change", note)
     if found:
         return [found[0] * SECOND_MS], None
     segment = zone.segment_at(wall_s - zone.offset_s(wall_s - 86_400))
     note = (
-        f"the clock of {key} never shows {shown}: it is put forward, "
-        f"to {zone.local(segment.start_time_s):%H:%M:%S}; looking at that instant instead"
+        f"in {key}, {shown} does not exist because the clock jumps forward to "
+        f"{zone.local(segment.start_time_s):%H:%M:%S}; explaining that time instead"
     )
     return [segment.start_time_s * SECOND_MS], Step("clock-change", note)
 
@@ -147,9 +147,12 @@ def explain(
     book = open_book(state, name)
     job = book.job
     if time_ms <= book.floor_ms:
-        text = f"the ledger of {name} begins after {_utc(book.floor_ms)}: what was before is gone"
+        text = (
+            f"the ledger of {name} begins after {_utc(book.floor_ms)}; earlier history is no "
+            "longer kept"
+        )
         if time_ms < job.create_time_ms:
-            text = f"{name} was created at {_utc(job.create_time_ms)}, later than that"
+            text = f"{name} was created at {_utc(job.create_time_ms)}, after the requested time"
         return Story(time_ms, None, None, "", (Step("none", text, job.uid),))
     if time_ms > job.mark_time_ms:
         return _to_come(job, state.calendars_of(job.spec), time_ms, now_ms)
@@ -163,7 +166,9 @@ def explain(
     steps += _clock_changes(book, span, time_ms)
     steps += _exclusions(job, book.specs[span.version], book.calendars[span.version], time_ms)
     if found is None:
-        text = "the ledger says nothing about it, which is a fault: tocsin job audit finds more"
+        text = (
+            "the ledger is missing this occurrence; run tocsin job audit to check for other faults"
+        )
         return Story(time_ms, time_ms, None, "", (*steps, Step("none", text)))
     run_name = _run_of(state, job, found, time_ms)
     run = state.runs.get(run_name)
@@ -171,7 +176,7 @@ def explain(
     if run is not None:
         steps += _life(state, run, waits_for)
     elif run_name:
-        text = f"the record of run {run_name} is no longer kept; the ledger outlives it"
+        text = f"the record of run {run_name} is no longer kept; only its ledger entry remains"
         steps.append(Step("none", text))
     told = sorted(steps, key=lambda step: step.index) if run is not None else steps
     return Story(time_ms, time_ms, found.outcome, run_name, tuple(told))
@@ -184,7 +189,7 @@ def _version_step(book: Book, span: Span) -> Step:
     spec = book.specs[span.version]
     what = "; ".join(describe(schedule) for schedule in spec.schedules) or "no schedule"
     made = "creation" if span.version == book.job.uid else "change"
-    text = f"version {span.version} of the job governed it, by its {made}: {what}"
+    text = f"version {span.version} of the job was in effect (job {made}): {what}"
     return Step("version", text, span.version)
 
 
@@ -205,7 +210,7 @@ def _no_occurrence(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
     """The instant is no nominal time: what is near, and whether a clock change has a part in it."""
     spec, anchor_ms = book.specs[span.version], book.job.anchor_time_ms
     shown = _utc(time_ms)
-    yield Step("none", f"{shown} is no nominal time of that version, so nothing was to run")
+    yield Step("none", f"{shown} is not a nominal time of that version, so no run was due")
     nearest: list[str] = []
     for schedule in spec.schedules:
         fires = preview(schedule, time_ms, 1, anchor_ms)
@@ -222,7 +227,7 @@ def _no_occurrence(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
             yield from _notes(schedule, time_ms, fires[0].time_ms, anchor_ms)
             nearest.append(f"{_utc(fires[0].time_ms)} ({fires[0].local_time})")
     if nearest:
-        yield Step("none", f"its neighbours are {', '.join(dict.fromkeys(nearest))}")
+        yield Step("none", f"the nearest occurrences are {', '.join(dict.fromkeys(nearest))}")
 
 
 def _clock_changes(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
@@ -243,7 +248,9 @@ def _exclusions(
     if spec.on_excluded is OnExcluded.NEXT and exclusion.excluded(time_s):
         allowed_s = exclusion.next_allowed(time_s)
         moved = "there is none" if allowed_s is None else _utc(allowed_s * SECOND_MS)
-        yield Step("exclusion", f"{job.name} moves such times to the next allowed instant: {moved}")
+        yield Step(
+            "exclusion", f"{job.name} moves excluded occurrences to the next allowed time: {moved}"
+        )
 
 
 def _notes(schedule: Schedule, after_ms: int, time_ms: int, anchor_ms: int) -> Iterator[Step]:
@@ -257,8 +264,8 @@ def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: 
     if job.paused:
         note = f" ({job.pause_note})" if job.pause_note else ""
         text = (
-            f"the job is paused{note}, so nothing after {_utc(job.mark_time_ms)} is decided; "
-            "resuming it decides by its misfire policy"
+            f"the job is paused{note}, so occurrences after {_utc(job.mark_time_ms)} are not "
+            "processed; its misfire policy applies when it is resumed"
         )
         return Story(time_ms, None, None, "", (Step("wait", text, job.version),))
     spec = job.spec
@@ -272,11 +279,14 @@ def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: 
         None,
     )
     if nominal != time_ms:
-        text = f"{_utc(time_ms)} is not decided yet, and is no nominal time of the present version"
+        text = (
+            f"{_utc(time_ms)} has not been processed yet and is not a nominal time of the current "
+            "version"
+        )
         return Story(time_ms, None, None, "", (Step("none", text, job.version),))
     excluded = tuple(_exclusions(job, spec, calendars, time_ms))
     if excluded and spec.on_excluded is OnExcluded.SKIP:
-        text = "it will be recorded as skipped, with the next time that is decided"
+        text = "it will be recorded as skipped when the next occurrence is processed"
         return Story(time_ms, time_ms, None, "", (*excluded, Step("wait", text, job.version)))
     due_ms = time_ms + jitter_ms(job.name, spec.jitter_ms)
     if excluded:
@@ -284,8 +294,8 @@ def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: 
         if allowed_s is None:
             return Story(time_ms, time_ms, None, "", excluded)
         due_ms += allowed_s * SECOND_MS - time_ms
-    when = "is due and about to be decided" if due_ms <= now_ms else f"is due at {_utc(due_ms)}"
-    steps = (*excluded, Step("wait", f"it {when}", job.version))
+    when = "is due and about to be processed" if due_ms <= now_ms else f"is due at {_utc(due_ms)}"
+    steps = (*excluded, Step("wait", f"the occurrence {when}", job.version))
     return Story(time_ms, time_ms, None, "", steps)
 
 
@@ -309,18 +319,18 @@ def _run_of(state: State, job: Job, found: Range, time_ms: int) -> str:
 def _decision_step(found: Range, time_ms: int, run: Run | None) -> Step:
     own = found.outcome is Outcome.RUN
     if found.outcome is Outcome.COALESCED:
-        words = f"it was covered by run {found.run}"
+        words = f"coalesced into run {found.run}"
     elif found.outcome is Outcome.SKIPPED:
         words = _SKIP_WORDS.get(found.reason, f"skipped: {found.reason}")
     elif own and found.reason == REASON:
-        words = "it was missed or skipped at first, and a backfill had it run after all"
+        words = "originally missed or skipped, then run by a backfill"
     else:
         words = _OUTCOME_WORDS[found.outcome]
     if own and run is not None:
         return Step("decision", f"{_utc(time_ms)}: {words}", run.create_index, run.create_time_ms)
     # Neighbours that were decided alike are one range, which knows its newest entry alone.
     exact = found.to_ms == time_ms
-    text = f"{_utc(time_ms)}: {words}" + ("" if exact else ", at this log index or before")
+    text = f"{_utc(time_ms)}: {words}" + ("" if exact else ", at or before this log index")
     return Step("decision", text, found.index)
 
 
@@ -329,24 +339,26 @@ def _decision_step(found: Range, time_ms: int, run: Run | None) -> Step:
 
 def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[Step]:
     over = run.state in FINAL_STATES
-    made = f"run {run.name} was made, to start from {_utc(run.ready_time_ms)}"
+    made = f"run {run.name} was created, ready to start at {_utc(run.ready_time_ms)}"
     if run.attempt_count or run.last_token:
-        made = f"run {run.name} was made, due at {_utc(run.due_time_ms)}"
+        made = f"run {run.name} was created, due at {_utc(run.due_time_ms)}"
     if run.covers_count > 1:
-        made += f"; it stands for {run.covers_count} nominal times"
+        made += f"; it covers {run.covers_count} nominal times"
     yield Step("run", made, run.create_index, run.create_time_ms)
     for attempt in run.attempts:
         yield from _attempt_steps(attempt)
     for report in run.refused:
-        text = f"a report under token {report.token} came after that lease was over and was refused"
+        text = f"a report with token {report.token} was rejected because its lease had ended"
         yield Step("refused", text, report.index, report.time_ms, report.token)
     if run.lease is not None:
-        text = f"granted to worker {run.lease.worker_id} as attempt {run.lease.attempt}; under way"
+        text = f"granted to worker {run.lease.worker_id} as attempt {run.lease.attempt}; running"
         yield Step("grant", text, run.lease.token, run.lease.grant_time_ms, run.lease.token)
     elif over:
         yield _end_step(run)
     else:
-        state_words = "waits for its next attempt" if run.state is RunState.RETRY_WAIT else "waits"
+        state_words = (
+            "is waiting for its next attempt" if run.state is RunState.RETRY_WAIT else "is waiting"
+        )
         why = waits_for(run) or run.reason
         yield Step("wait", f"the run {state_words}" + (f": {why}" if why else ""), run.revision)
     yield from _terms(state, run.create_index, run.end_index if over else state.index)
@@ -375,7 +387,7 @@ def _terms(state: State, first_index: int, last_index: int) -> Iterator[Step]:
     for number, term in enumerate(terms[max(0, at - 1) :]):
         if term.index > last_index:
             return
-        words = "led" if number == 0 and at else "took over"
+        words = "was leader" if number == 0 and at else "became leader"
         text = f"node {term.node_id} {words}, term {term.term}"
         yield Step("term", text, term.index, term.time_ms)
 

@@ -178,7 +178,9 @@ def settle(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Deci
     decisions, plan, complete = _settle(job, now_ms, calendars, until_ms=now_ms)
     if not complete:
         step = SettleJob(job.name, job.uid, job.version, job.mark_time_ms, decisions, plan)
-        raise Backlog(f"{job.name} has more than {SETTLE_MAX} occurrences to decide first", step)
+        raise Backlog(
+            f"{job.name} has a backlog of more than {SETTLE_MAX} occurrences to process first", step
+        )
     return decisions, plan_after(
         job.name,
         job.template,

@@ -176,8 +176,8 @@ def parse_cron(expr: str) -> CronSpec:
     if ordinals and days_restricted:
         raise _bad(
             _WEEKDAY, weekday_text,
-            f"an ordinal weekday cannot be combined with the day of month {day_text!r}: other "
-            "crons read that differently; use two schedules",
+            f"an ordinal weekday cannot be combined with the day of month {day_text!r}: cron "
+            "implementations disagree on its meaning; use two schedules",
         )  # fmt: skip
     if days_restricted and not weekdays_restricted:
         _check_possible(day_text, days, last_day, nearest_weekday, months)
@@ -223,16 +223,16 @@ def parse_cron(expr: str) -> CronSpec:
 def _split(expr: str) -> list[str]:
     """The texts of the five or six fields, in upper case; aliases are replaced."""
     if not isinstance(expr, str):
-        raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, "not text")
+        raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, "not a string")
     if len(expr) > EXPRESSION_CHARS_MAX:
-        problem = f"{len(expr)} characters are too many"
+        problem = f"too long ({len(expr)} characters)"
         allowed = f"at most {EXPRESSION_CHARS_MAX} characters"
         raise BadSchedule("BAD_CRON", "expression", expr, allowed, problem)
     printable = _PRINTABLE.match(expr)
     if printable is None or printable.end() < len(expr):
         found = expr[printable.end() if printable else 0]
         problem = f"character {found!a} is not allowed"
-        allowed = "printable ASCII; blanks and tabs separate the fields"
+        allowed = "printable ASCII; spaces and tabs separate the fields"
         raise BadSchedule("BAD_CRON", "expression", expr, allowed, problem)
 
     text = expr.strip(" \t").upper()
@@ -267,7 +267,7 @@ def _item(field: _Field, text: str, item: str) -> range:
     """The values of one item of a list: a value, a range, or either with a step."""
     match = _ITEM.fullmatch(item)
     if match is None:
-        raise _bad(field, text, f"cannot read {item!r}")
+        raise _bad(field, text, f"cannot parse {item!r}")
     step = 1 if match["step"] is None else int(match["step"])
     size = field.top - field.low + 1
     if not 1 <= step <= size:
@@ -331,7 +331,7 @@ def _weekdays(text: str) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
             weekday = _number(_WEEKDAY, text, last[1] or last[2]) % 7
             ordinals.add((weekday, LAST_ORDINAL))
         else:
-            hint = "L needs a weekday, as in 5L" if item == "L" else f"cannot read {item!r}"
+            hint = "L needs a weekday, as in 5L" if item == "L" else f"cannot parse {item!r}"
             if _ITEM.fullmatch(item) is not None:
                 hint = f"{item!r} cannot share a list with ordinals; use two schedules"
             raise _bad(_WEEKDAY, text, hint)
@@ -355,7 +355,7 @@ def _check_possible(
             "BAD_CRON",
             "day_of_month",
             text,
-            f"a day that one of the months has; the longest of them has {longest} days",
+            f"a day that exists in one of the months; the longest has {longest} days",
             f"this day never happens in {'month' if len(months) == 1 else 'months'} "
             + ",".join(map(str, months)),
         )

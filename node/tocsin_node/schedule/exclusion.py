@@ -127,7 +127,7 @@ def validate_calendar(rules: CalendarRules) -> None:
 def _check_window(window: WindowSpec, field: str) -> None:
     if not 0 < window.weekdays < 1 << 7:
         raise BadSchedule(
-            "FIELD_INVALID", field, window.weekdays, "at least one weekday", "it never begins"
+            "FIELD_INVALID", field, window.weekdays, "at least one weekday", "no weekday is given"
         )
     if not 0 <= window.from_s < DAY_S or not 0 <= window.to_s <= DAY_S:
         allowed = "local times from 00:00 to 24:00"
@@ -137,7 +137,13 @@ def _check_window(window: WindowSpec, field: str) -> None:
     if window.from_s == window.to_s:
         allowed = "two different times; 00:00-24:00 for the whole day"
         shown = clock_text(window.from_s)
-        raise BadSchedule("FIELD_INVALID", field, f"{shown}-{shown}", allowed, "empty or a day?")
+        raise BadSchedule(
+            "FIELD_INVALID",
+            field,
+            f"{shown}-{shown}",
+            allowed,
+            "equal start and end times are ambiguous",
+        )
 
 
 def exclusion_of(calendars: Sequence[CalendarRules]) -> "Exclusion":
@@ -487,7 +493,7 @@ def _epoch_day(text: str, field: str) -> int:
     except ValueError:
         day = None
     if day is None or not 1970 <= day.year <= LAST_YEAR:
-        allowed = f"a date as 2026-12-25, of the years 1970 to {LAST_YEAR}"
+        allowed = f"a date such as 2026-12-25, in the years 1970 to {LAST_YEAR}"
         raise BadSchedule("FIELD_INVALID", field, text, allowed, "not a date")
     return day.toordinal() - _EPOCH_ORDINAL
 

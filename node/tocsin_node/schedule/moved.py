@@ -120,7 +120,7 @@ class _Clock:
                 high_s = end_s + after_s
             if low_s <= wall_s < high_s:
                 return wall_s - offset_s, True
-        raise AssertionError(f"no segment around holds the local time {wall_s}")
+        raise AssertionError(f"no nearby segment contains the local time {wall_s}")
 
 
 def _walls(

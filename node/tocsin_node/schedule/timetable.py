@@ -437,5 +437,5 @@ def _check_every(every_ms: int) -> None:
 
 def _check_instant(field: str, time_ms: int) -> None:
     if not FIRST_TIME_S * 1000 <= time_ms < END_TIME_S * 1000:
-        allowed = f"an instant of the years 1970 to {LAST_YEAR}"
+        allowed = f"a time in the years 1970 to {LAST_YEAR}"
         raise BadSchedule("FIELD_INVALID", field, time_ms, allowed, "out of range")

@@ -251,7 +251,7 @@ def _missing(lost: Sequence[int], segment: Segment, day: str) -> str:
     if len(lost) == 1:
         return f"{_clock(lost[0])} does not exist {day}"
     end = _clock(segment.start_time_s + segment.offset_s)
-    return f"{_clock(lost[0])} and more times before {end} do not exist {day}"
+    return f"{_clock(lost[0])} and later times before {end} do not exist {day}"
 
 
 def _clock(wall_s: int) -> str:
@@ -406,21 +406,18 @@ def _step_surprises(cron: CronSpec) -> Iterator[str]:
         step, last = values[1], size - values[-1]
         if values == tuple(range(0, size, step)) and last != step:
             yield (
-                f"{noun} in steps of {step} start again at 0: the last pause is {last} {noun}, "
-                f"not {step}"
+                f"{noun} in steps of {step} restart at 0: the last interval is {last} {noun}, not "
+                f"{step}"
             )
 
 
 def _day_surprises(cron: CronSpec) -> Iterator[str]:
     if cron.days_restricted and cron.weekdays_restricted:
-        yield (
-            "day of month and day of week are both given: either one is enough, so it runs on "
-            "more days than each of them alone"
-        )
+        yield ("day of month and day of week are both set: the job runs when either one matches")
     only_days = cron.days_restricted and not cron.weekdays_restricted and not cron.last_day
     day = cron.nearest_weekday or (cron.days[0] if cron.days else 1)
     if only_days and any(LONGEST_MONTH_DAYS[month - 1] < day for month in cron.months):
-        yield f"months without a day {day} are passed over; L means the last day of every month"
+        yield f"months without a day {day} are skipped; L means the last day of every month"
     if any(n == 5 for _, n in cron.ordinals):
         yield "not every month has a fifth weekday; 5L means the last Friday of every month"
 
@@ -433,14 +430,17 @@ def _rarity_surprises(cron: CronSpec, zone: Zone, gap: str, fold: str) -> Iterat
         total = len(_SAMPLE_YEARS)
         yield f"runs less than once a year: only in {total - silent} of {total} years"
     if next_s(cron, zone, _SAMPLE_TIME_S, gap, fold) is None:
-        yield "every one of its times is skipped by a clock change: it never runs"
+        yield "every occurrence is skipped by a clock change: the job never runs"
 
 
 def _clock_change_surprises(cron: CronSpec, fold: str) -> Iterator[str]:
     if cron.interval_like and fold in ("first", "second"):
-        yield f"dst_fold={fold} makes it pause for as long as the clock is put back"
+        yield (
+            f"dst_fold={fold} pauses the schedule during one pass of the repeated time when the "
+            "clock is set back"
+        )
     if not cron.interval_like and fold == "auto" and len(cron.hours) == 24:
         yield (
-            "every hour is listed but the hour field is not written with *: it counts as fixed "
-            "times and pauses for as long as the clock is put back"
+            "every hour is listed but the hour field is not written with *: the times count as "
+            "fixed, so the schedule pauses during the repeated time when the clock is set back"
         )

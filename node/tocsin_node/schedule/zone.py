@@ -28,7 +28,7 @@ SAMPLE_DAYS: Final = 3
 # Nearly every change falls on a quarter of an hour, which halves the steps that find it.
 _LIKELY_GRID_S: Final = 900
 
-_ZONE_ALLOWED: Final = "a name of the IANA database such as UTC, Europe/Berlin or America/New_York"
+_ZONE_ALLOWED: Final = "an IANA time zone name such as UTC, Europe/Berlin or America/New_York"
 
 
 _kept: dict[tuple[str, str], bytes] = {}  # by key and release
