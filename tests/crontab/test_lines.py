@@ -155,7 +155,8 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
         ),
         (
             "0~59 * * * *",
-            "got the random range '0~59' for the minute, from which cronie picks a value at startup",
+            "got the random range '0~59' for the minute, "
+            "from which cronie picks a value at startup",
             "choose one value from that range",
         ),
         (
@@ -588,7 +589,8 @@ def test_windows_line_ends_are_left_out_and_said_so() -> None:
         (
             1,
             "warning",
-            "lines end in a carriage return, which cron passes to the command; the import removes it",
+            "lines end in a carriage return, which cron passes to the command; "
+            "the import removes it",
         )
     ]
 

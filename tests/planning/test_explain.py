@@ -89,7 +89,7 @@ def test_why_it_ran_at_half_past_three_when_half_past_two_did_not_exist(m: Machi
     job = m.state.jobs[NAME]
     instants, note = instants_of(job, datetime(2027, 3, 14, 2, 30))  # noqa: DTZ001 - a local clock
     assert note is not None
-    assert "never shows 2027-03-14 02:30:00" in note.text
+    assert "2027-03-14 02:30:00 does not exist" in note.text
     (at_ms,) = instants
     assert datetime.fromtimestamp(at_ms / 1000, UTC) == datetime(2027, 3, 14, 7, tzinfo=UTC)
     story = told(m, at_ms)
@@ -148,7 +148,7 @@ def test_a_covered_occurrence_names_the_run_that_covers_it(m: Machine) -> None:
     (run,) = m.runs()
     story = told(m, T0 + 20_000)
     assert (story.outcome, story.run) == (Outcome.COALESCED, run.name)
-    assert "stands for 50 nominal times" in texts(story)
+    assert "covers 50 nominal times" in texts(story)
 
 
 def test_the_version_that_governed_the_time_is_named_not_the_present_one(m: Machine) -> None:
@@ -250,7 +250,7 @@ def test_a_moved_time_says_where_it_went(m: Machine) -> None:
     due = "2027-01-15T08:00:55Z"
     ahead = texts(told(m, T0 + 30_000))
     assert f"moves excluded occurrences to the next allowed time: {due}" in ahead
-    assert f"it is due at {due}" in ahead
+    assert f"the occurrence is due at {due}" in ahead
     m.now_ms += 55_000
     m.done(m.fire())
     story = told(m, T0 + 30_000)

@@ -398,7 +398,9 @@ def test_a_name_is_connected_to_where_it_was_judged(monkeypatch: pytest.MonkeyPa
     assert found == [(socket.AF_INET, ("93.184.216.34", 80))]
     private = AddressPolicy(networks=())
     monkeypatch.setattr(socket, "getaddrinfo", lambda *a, **k: lookup("mixed.example", 80)[:1])
-    with pytest.raises(AddressRefused, match=r"mixed\.example is 10\.0\.0\.1, which is not public"):
+    with pytest.raises(
+        AddressRefused, match=r"mixed\.example resolves to 10\.0\.0\.1, which is not public"
+    ):
         resolved("mixed.example", 80, private)
 
 
