@@ -315,7 +315,7 @@ def test_a_time_out_of_bounds_is_answered_in_the_units_of_people(config: Config)
     admission.job_spec(job, faults, config)
     deadline, at = sorted(faults.found, key=lambda fault: fault.field, reverse=True)
     assert deadline.message == "got 1099511627776s, allowed: 1s to 31d"
-    assert at.message.endswith("allowed: an instant of the years 1970 to 2499")
+    assert at.message.endswith("allowed: a time in the years 1970 to 2499")
 
 
 def test_one_kind_of_fault_gives_the_refusal_its_reason(config: Config) -> None:

@@ -354,8 +354,8 @@ def test_a_request_or_command_is_looked_at_before_it_is_stored(
     done = tocsin("job", "apply", "-f", tocsin.file, text=text)
     assert done.exit_code == 2
     for told in (
-        "document 1: payload, for handler http: ulr: there is no such part; there are body,",
-        "document 2: payload, for handler http: url: it is missing",
+        "document 1: payload, for handler http: ulr: unknown field; valid fields: body,",
+        "document 2: payload, for handler http: url: required field is missing",
         "document 3: payload, for handler shell: got the key 'comand', expected command,",
         "document 4: url: got 'ftp://x/', expected an http or https URL",
     ):
@@ -491,7 +491,7 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
         ("", "there is no job in it"),
         ("---\n---\n", "there is no job in it"),
         ("job: [", "line 1: this is not YAML"),
-        ("job: &a x\nhandler: *a", "anchors and aliases are not read"),
+        ("job: &a x\nhandler: *a", "anchors and aliases are not supported"),
         ("job: !!python/object:os.system x", "expected no tag"),
         ("job: a/b\njob: a/c", "got the key again"),
         ("job: a/b\nhandler: h\n---\njob: a/b\nhandler: g", "is in f, document 1 already"),

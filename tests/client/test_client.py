@@ -604,7 +604,7 @@ async def test_workers_are_listed_over_pages(kit: Any) -> None:
 async def test_a_request_that_no_message_can_hold_never_leaves(kit: Any) -> None:
     node = await kit.node("n1")
     async with tocsin.AsyncClient([node.address]) as client:
-        with pytest.raises(tocsin.InvalidArgument, match="may have 4194304") as caught:
+        with pytest.raises(tocsin.InvalidArgument, match="limit is 4194304") as caught:
             await client.create_job(replace(JOB, payload=bytes(5 * 1024 * 1024)))
     assert caught.value.reason == "PAYLOAD_TOO_LARGE"
     assert node.calls == []
@@ -621,7 +621,7 @@ async def test_an_answer_that_no_message_can_hold_is_no_sign_of_a_busy_cluster(k
 
     node.answer = large
     async with tocsin.AsyncClient([node.address]) as client:
-        with pytest.raises(tocsin.InvalidArgument, match=r"may have 4194304 bytes.*smaller pages"):
+        with pytest.raises(tocsin.InvalidArgument, match=r"limit is 4194304 bytes.*smaller pages"):
             _ = [job async for job in client.list_jobs()]
         with pytest.raises(tocsin.InvalidArgument) as caught:
             await client.create_job(JOB)

@@ -288,7 +288,7 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
     client = tocsin.AsyncClient(["127.0.0.1:1"], timeout=0.1)
     with pytest.raises(tocsin.NotAHandler, match=r"undeclared is not declared .*@worker\.handler"):
         await client.apply_job(handler=undeclared)
-    with pytest.raises(tocsin.NotAHandler, match="declared as 'one' and 'two': say which"):
+    with pytest.raises(tocsin.NotAHandler, match="declared as 'one' and 'two': choose one"):
         await client.apply_job(handler=undeclared_twice)
     with pytest.raises(TypeError, match="'send_report': missing a required argument: 'region'"):
         await client.apply_job(handler=send_report)

@@ -72,7 +72,7 @@ async def test_a_restored_cluster_hands_out_only_tokens_above_all_that_were_give
         assert status.restored is not None
         assert status.restored.in_flight_runs == (run.name,)
         assert "1 runs were possibly in flight" in three.tocsin("cluster", "status").stdout
-        assert "the cluster was restored or made anew" in three.scratch.tail("w1", 100)
+        assert "the cluster was restored or recreated" in three.scratch.tail("w1", 100)
 
 
 async def test_a_node_that_lost_its_disk_is_refused_and_told_how_to_come_back(

@@ -79,9 +79,9 @@ def test_all_faults_of_a_file_are_reported_at_once(tmp_path: Path) -> None:
     assert [str(fault) for fault in caught.value.faults] == [
         "cluster_id: got nothing, expected the cluster's name",
         "nodes[0].api: got 'here', expected host:port with a port from 1 to 65535",
-        "nodes[1].id: got nothing, expected an id that no other node has",
-        "nodes[3].id: got 'c', expected an id that no other node has",
-        "nodes[4].id: got nothing, expected an id that no other node has",
+        "nodes[1].id: got nothing, expected a unique node id",
+        "nodes[3].id: got 'c', expected a unique node id",
+        "nodes[4].id: got nothing, expected a unique node id",
     ]
 
 
@@ -105,7 +105,7 @@ def test_files_that_describe_no_cluster(tmp_path: Path, text: str, fault: str) -
 def test_a_client_needs_no_validation_library() -> None:
     code = (
         "import sys; sys.modules['pydantic'] = None; sys.modules['tocsin_node'] = None\n"
-        "from tocsin._cluster_file import endpoints; print(endpoints('a:1').api)"
+        "from tocsin._transport.cluster_file import endpoints; print(endpoints('a:1').api)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

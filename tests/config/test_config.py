@@ -365,7 +365,7 @@ def test_text_never_turns_into_something_else() -> None:
         ("version: 1\nversion: 1",
          "version: got the key again on line 2 after line 1, expected it once"),
         ("a: &x 1\nb: *x", "line 1, column 4: got text that is not YAML (anchors and aliases are "
-         "not read, write the value out), expected YAML"),
+         "not supported; write the value in full), expected YAML"),
         ("a: !!int 5", "a: line 1: got the tag tag:yaml.org,2002:int, expected no tag"),
         ("a: [1", "line 1, column 6: got text that is not YAML (while parsing a flow sequence, "
          "expected ',' or ']', but got '<stream end>'), expected YAML"),

@@ -234,7 +234,7 @@ def drain(page: Reader, worker: str) -> None:
     """Starts a worker, which the page says how to drain."""
     page.up_to(f"tocsin worker drain {worker}")
     page.begin(f"tocsin worker shell --id {worker}")
-    page.until(f"tocsin worker shell --id {worker}", "in session")
+    page.until(f"tocsin worker shell --id {worker}", "connected to")
     assert worker in page.type("tocsin worker drain")
 
 

@@ -144,7 +144,9 @@ def check_own_code(tree: Path, shells: list[Shell]) -> None:
         (tree / name).write_text(block)
     worker = Shell(tree, "5", [". .venv/bin/activate", "python reports.py"])
     shells.append(worker)
-    until("the worker says that it found the leader", lambda: "in session" in worker.text(), worker)
+    until(
+        "the worker says that it found the leader", lambda: "connected to" in worker.text(), worker
+    )
     program = Shell(tree, "6", [". .venv/bin/activate", "python deploy.py"])
     shells.append(program)
     assert program.process.wait(PATIENCE_S) == 0, program.text() + worker.text()

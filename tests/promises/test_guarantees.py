@@ -387,7 +387,7 @@ def test_why_something_ran_or_did_not_is_told_by_log_index(m: Machine) -> None:
     told = [(step.kind, step.index) for step in story.steps]
     assert told == [("version", 1), ("decision", 2), ("run", 2), ("grant", token)]
     beside = explain(m.state, NAME, T0 + 9_000, now_ms=m.now_ms)
-    assert "no nominal time" in " ".join(step.text for step in beside.steps)
+    assert "not a nominal time" in " ".join(step.text for step in beside.steps)
 
 
 def test_a_job_that_does_not_succeed_in_time_raises_an_alert_also_when_no_worker_ever_came(

@@ -65,7 +65,7 @@ async def test_a_backup_that_is_cut_short_or_changed_leaves_no_file(
                 yield part
 
         monkeypatch.setattr(caller._pool, "download", changed)
-        with pytest.raises(errors.ApiError, match="did not come whole"):
+        with pytest.raises(errors.ApiError, match="incomplete or corrupt"):
             await caller.backup(tmp_path / "b", node_id=node)
         monkeypatch.undo()
         assert not any(name.startswith("b") for name in os.listdir(tmp_path))

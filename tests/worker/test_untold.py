@@ -135,5 +135,5 @@ async def test_a_checkpoint_that_is_text_is_refused_where_it_is_saved(kit: Any) 
 def test_what_cannot_be_encoded_is_refused_when_the_worker_is_made(argument: Any) -> None:
     make = functools.partial(Worker, ["127.0.0.1:1"])
     (name,) = argument
-    with pytest.raises(ValueError, match=rf"^{name} has .*\\udce9.*UTF-8"):
+    with pytest.raises(ValueError, match=rf"^{name} contains .*\\udce9.*UTF-8"):
         make(**argument)
