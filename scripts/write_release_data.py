@@ -1,0 +1,421 @@
+"""Writes a data folder, a backup and their expected content with the code of release 0.1.0.
+
+The imports are those of that release: run this through scripts/save_release_fixtures.py. The same
+history is played before and after the snapshot, so the snapshot holds every record type and the
+journal after it holds every command.
+"""
+
+import asyncio
+import enum
+import itertools
+import json
+import shutil
+import sys
+from pathlib import Path
+from typing import Any, get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from tocsin_node import config, planner
+from tocsin_node.clock import ClusterClock, HostClock
+from tocsin_node.core import command as c
+from tocsin_node.core import model as m
+from tocsin_node.core import pack, snapshot
+from tocsin_node.core.result import Applied
+from tocsin_node.raft.engine import Engine, RaftOptions
+from tocsin_node.raft.journal import Base, Journal
+from tocsin_node.replica import Replica
+from tocsin_node.schedule.zone import packaged_rules
+
+START_MS = 1_750_000_000_000
+SEGMENT_BYTES = 32 * 1024
+ZONE = "Europe/Berlin"
+EVERY = (m.Schedule(m.ScheduleKind.EVERY, every_ms=10_000),)
+LIMITS = m.Limits(5_000, 4_000, 3_000, 30, 2_000, 90 * m.DAY_MS, 31 * m.DAY_MS, 900, m.DAY_MS, 800)
+# Base classes, and records that are stored only as the columns or rows of another type.
+NOT_STORED = (
+    m.Record,
+    m._Indexed,
+    c.Command,
+    pack.Group,
+    m.Job,
+    m.Phase,
+    m.Run,
+    m.Request,
+    snapshot._Section,
+)
+
+
+class History:
+    """A real Raft engine and state machine, driven command by command on a fixed clock."""
+
+    def __init__(self, settings: config.Config) -> None:
+        self.now_ms = START_MS
+        self.namespace = ""
+        self.requests = itertools.count(1)
+        self.operations: list[object] = []
+        self.replica = Replica(settings, ClusterClock(HostClock()))
+        self.state = self.replica.state
+        self.engine = Engine(
+            node_id="n1",
+            peers=settings.raft_addresses(),
+            data_dir=settings.node_data_dir("n1"),
+            cluster_id=settings.cluster_id,
+            apply=self.replica.apply,
+            stamp=lambda: self.now_ms,
+            options=RaftOptions(segment_bytes=SEGMENT_BYTES, disk_reserve_bytes=4096),
+            on_fatal=sys.exit,
+            snapshot=self.replica,
+            first_index=settings.raft.first_index,
+            schema=c.SCHEMA,
+        )
+
+    async def do(self, *commands: Any, rejected: bool = False) -> Any:
+        (payload,) = pack.pack(commands)
+        results = await self.engine.propose(payload)
+        assert all(isinstance(each, Applied) != rejected for each in results), (commands, results)
+        packed = payload.startswith(pack.MARK)
+        self.operations.append(pack._decoder.decode(payload[1:]) if packed else c.decode(payload))
+        self.now_ms += 7
+        return None if rejected else results[0].value
+
+    def key(self) -> c.RequestKey:
+        number = next(self.requests)
+        return c.RequestKey(f"r{number}", c.digest(number), self.now_ms - 3)
+
+    def creation(self, name: str, **fields: Any) -> c.CreateJob:
+        name, spec = f"{self.namespace}/{name}", m.JobSpec("handler", **fields)
+        planned = planner.first(name, spec, self.now_ms, self.state.calendars_of(spec))
+        return c.CreateJob(self.key(), name, spec, *planned)
+
+    async def create(self, name: str, **fields: Any) -> str:
+        return (await self.do(self.creation(name, **fields))).name
+
+    def at(self, name: str) -> tuple[str, int, int, int]:
+        job = self.state.jobs[name]
+        return name, job.uid, job.version, job.mark_time_ms
+
+    def plan(self, how: Any, name: str) -> Any:
+        job = self.state.jobs[name]
+        return how(job, self.now_ms, self.state.calendars_of(job.spec))
+
+    def fire(self, name: str) -> c.Fire:
+        return c.Fire(*self.at(name), *self.plan(planner.due, name))
+
+    async def trigger(self, job: str) -> str:
+        return (await self.do(c.TriggerJob(self.key(), job, b'{"manual": true}'))).name
+
+    async def grant(self, run: str) -> tuple[str, int]:
+        self.now_ms = max(self.now_ms, self.state.runs[run].ready_time_ms)
+        return run, (await self.do(c.Grant(run, "worker", "instance"))).last_token
+
+    async def fail(self, run: str, *, retryable: bool = False) -> None:
+        lease = await self.grant(run)
+        await self.do(
+            c.Complete(*lease, m.AttemptOutcome.FAILED, b"out", "Boom", "größer", retryable, 1_500)
+        )
+
+    async def begin_term(self, limits: m.Limits = LIMITS) -> None:
+        await self.do(c.BeginTerm(self.engine.term, "n1", limits, "majority", "2001a"))
+
+    async def play(self, namespace: str, tzdata: str) -> None:
+        self.namespace, self.operations = namespace, []
+        await self.begin_term()
+        await self.do(c.UseSchema(c.SCHEMA))
+        await self.grant(await self.trigger(await self.create("restored")))
+        await self.do(c.BeginIncarnation(self.state.incarnation, f"{namespace}-incarnation", True))
+        await self.calendars(tzdata)
+        await self.jobs()
+        await self.policies()
+        await self.limits()
+        await self.runs()
+        await self.notifications()
+        await self.backfills()
+        await self.do(c.ClockBase("trusted", "n1", 250))
+
+    async def calendars(self, tzdata: str) -> None:
+        before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
+        await self.do(c.SetZones((m.ZoneRules(ZONE, before, packaged_rules(ZONE)),)))
+        dates, window = m.Dates("2025-12-24", "2025-12-26"), m.Window(0b10, 3_600, 7_200)
+        spec = m.CalendarSpec(ZONE, (dates,), (window,), ("*/2 * * * *",), "closed", before)
+        await self.do(c.SetCalendar(self.key(), f"{calendar}-unused", 0, spec))
+        await self.do(c.DeleteCalendar(self.key(), f"{calendar}-unused", self.state.index))
+        await self.do(c.SetCalendar(self.key(), calendar, 0, spec))
+        version = self.state.index
+        cron = m.Schedule(
+            m.ScheduleKind.CRON,
+            "* * * * *",
+            time_zone=ZONE,
+            dst_gap="shift",
+            dst_fold="both",
+            start_time_ms=START_MS,
+            end_time_ms=START_MS + m.DAY_MS,
+            rules=before,
+        )
+        for policy in m.OnExcluded:
+            job = await self.create(
+                f"excluded-{policy}",
+                schedules=(cron,),
+                exclusions=(calendar,),
+                calendars=(version,),
+                on_excluded=policy,
+            )
+            self.now_ms += 360_000
+            await self.do(self.fire(job))
+        await self.do(
+            c.SetCalendar(self.key(), calendar, version, replace(spec, crons=("*/3 * * * *",)))
+        )
+        await self.replan()
+        await self.do(c.SetZones((m.ZoneRules(ZONE, tzdata, packaged_rules("Europe/London")),)))
+        await self.do(c.BeginTzdata(before, tzdata, (ZONE,), 2))
+        await self.replan()
+
+    async def replan(self) -> None:
+        change = self.state.index
+        for name in sorted(self.state.jobs):
+            while step := planner.replan(self.state, self.state.jobs[name], self.now_ms):
+                await self.do(step, c.AdvanceWide(change, name))
+        await self.do(c.EndWide(change))
+
+    async def jobs(self) -> None:
+        spec = m.JobSpec("handler", schedules=EVERY)
+        names = [f"{self.namespace}/batch-{number}" for number in range(3)]
+        next_ms = planner.first(names[0], spec, self.now_ms)[1].next_time_ms
+        await self.do(
+            c.CreateJobs(
+                self.key(),
+                self.now_ms,
+                [c.encode_definition(spec)],
+                [next_ms],
+                names,
+                [0],
+                [0],
+                [b"1", b"2", b"3"],
+            )
+        )
+        self.now_ms += 10_000
+        await self.do(*map(self.fire, names))
+        runs = [run for name in names for run in self.state.runs_by_job.get(name, ())]
+        await self.do(pack.Grants("worker", "instance", runs))
+        await self.do(pack.Successes(runs, [self.state.index] * 3, [b"a", b"b", b"\xff"]))
+        self.now_ms += 10_000
+        job = names[0]
+        await self.do(c.SettleJob(*self.at(job), *self.plan(planner.settle, job)))
+        await self.do(
+            c.UpdateJob(
+                self.key(),
+                *self.at(job),
+                replace(spec, priority=2),
+                *self.plan(planner.settle, job),
+            )
+        )
+        for name in names[:2]:
+            await self.do(
+                c.PauseJob(
+                    self.key(), *self.at(name), "maintenance", *self.plan(planner.settle, name)
+                )
+            )
+        self.now_ms += 30_000
+        await self.do(c.ResumeJob(self.key(), *self.at(job), *self.plan(planner.resume, job)))
+        once = self.creation(
+            "once", schedules=(m.Schedule(m.ScheduleKind.AT, at_time_ms=START_MS),)
+        )
+        await self.do(c.ApplyJobs(self.key(), (replace(once, request=c.RequestKey("", b"")), "=")))
+        # More runs than one deletion cancels; the lease keeps the tombstone.
+        job = await self.create("deleted")
+        await self.grant(await self.trigger(job))
+        await self.do(*(c.TriggerJob(self.key(), job, None) for _ in range(101)))
+        await self.do(c.DeleteJob(self.key(), job, self.state.jobs[job].version, True))
+        await self.do(
+            c.CancelDeleted(*self.at(job)[:2], tuple(self.state.runs_by_job.get(job, ()))[-2:])
+        )
+
+    async def policies(self) -> None:
+        for overlap, misfire in zip(m.Overlap, itertools.cycle(m.Misfire)):
+            job = await self.create(
+                f"overlap-{overlap}",
+                schedules=EVERY,
+                overlap=overlap,
+                misfire=misfire,
+                misfire_grace_ms=12_000,
+            )
+            await self.grant(await self.trigger(job))
+            self.now_ms += 30_000
+            await self.do(self.fire(job))
+        job = await self.create("deadline", schedules=EVERY, start_deadline_ms=9_000, jitter_ms=900)
+        self.now_ms += 11_000
+        await self.do(self.fire(job))
+        self.now_ms += 10_000
+        await self.do(c.Lapse(*self.state.runs_by_job.get(job, ())))
+
+    async def limits(self) -> None:
+        for kind in (m.ScopeKind.QUEUE, m.ScopeKind.NAMESPACE):
+            await self.do(c.SetGate(self.key(), kind, self.namespace, 0, 50, 600, 70, 2_000))
+            await self.do(
+                c.PauseGate(self.key(), kind, f"{self.namespace}-paused", True, "incident")
+            )
+        await self.do(c.DeleteGate(self.key(), kind, f"{self.namespace}-paused", self.state.index))
+
+    async def runs(self) -> None:
+        job = await self.create(
+            "runs",
+            payload=b"\x00\xff",
+            content_type="application/octet-stream",
+            queue=self.namespace,
+            overlap=m.Overlap.ALLOW,
+            catchup_limit=17,
+            retry=m.RetryPolicy(4, 1_000, 1_500, 9_000, ("Fatal",)),
+            lease_duration_ms=45_000,
+            attempt_timeout_ms=600_000,
+            priority=7,
+            labels=(("team", "data"),),
+            max_runs=99,
+            max_concurrent_runs=8,
+            concurrency_key="database",
+            max_concurrent_per_key=6,
+        )
+        for condition in m.Condition:
+            await self.create(f"after-{condition}", after=(m.After(job, condition),))
+        run = await self.trigger(job)
+        await self.do(c.Release(*await self.grant(run), "draining"))
+        expired = await self.grant(run)
+        self.now_ms += 45_000
+        await self.do(c.Expire(*expired))
+        await self.fail(run, retryable=True)
+        lease = await self.grant(run)
+        await self.do(c.Complete(*expired, m.AttemptOutcome.SUCCEEDED), rejected=True)
+        await self.do(c.SaveCheckpoint(*lease, b"row 42"), c.LeaseUsed(*lease, 1_234))
+        await self.do(c.AdvanceFence(*lease, f"{self.namespace}/table", m.DAY_MS))
+        run, token = await self.grant(await self.trigger(job))
+        await self.do(c.CancelRuns(self.key(), (run,), "not needed"))
+        await self.do(c.Complete(run, token, m.AttemptOutcome.CANCELLED))
+        await self.do(c.RetryRuns(self.key(), (run,)))
+        await self.do(c.SweepRuns(self.key(), False, (run,), "cleanup", True))
+
+    async def notifications(self) -> None:
+        job = await self.create("watched", must_succeed_within_ms=5_000)
+        await self.create("subscription", notify=m.Notify(tuple(sorted(m.EventKind)), (job,)))
+        run = await self.trigger(job)
+        await self.fail(run, retryable=True)
+        await self.fail(run)
+        self.now_ms += 5_000
+        await self.do(c.RaiseAlert(*self.at(job)[:2]))
+        await self.do(
+            c.Complete(
+                *await self.grant(await self.trigger(job)), m.AttemptOutcome.SUCCEEDED, b"done"
+            )
+        )
+        await self.fail(await self.trigger(job))
+        await self.begin_term(replace(LIMITS, pending_runs=1))  # drops the next event
+        self.now_ms += 5_000
+        await self.do(c.RaiseAlert(*self.at(job)[:2]))
+        await self.begin_term()
+
+    async def backfills(self) -> None:
+        job = await self.create("backfilled", schedules=EVERY, misfire=m.Misfire.SKIP)
+        self.now_ms += 120_000
+        await self.do(self.fire(job))
+        missed, uid = self.state.ledger[job].ranges[0], self.state.jobs[job].uid
+        first, last = missed.from_ms, missed.to_ms
+        change = await self.do(c.BeginBackfill(self.key(), job, uid, first, last, 2, missed.count))
+        await self.do(
+            c.BackfillRuns(
+                change.id,
+                uid,
+                (first + 10_000,),
+                first,
+                last,
+                first,
+                1,
+                first + 20_000,
+                missed.count - 2,
+            )
+        )
+        await self.do(c.EndBackfill(self.key(), change.id, True))
+        await self.do(c.BeginBackfill(self.key(), job, uid, first, last, 2, missed.count, "again"))
+
+    def content(self) -> dict[str, object]:
+        """The chunks of a snapshot of the present state, by section."""
+        head, *chunks, _end = snapshot.capture(self.state).chunks()
+        sections: dict[str, Any] = {"head": msgspec.msgpack.decode(head, type=snapshot._Head)}
+        for chunk in chunks:
+            section = msgspec.msgpack.decode(chunk, type=snapshot._Section)
+            decode = snapshot._LOADERS[section.name][0]
+            sections.setdefault(section.name, []).append(decode(section.rows))
+        return {name: named(value) for name, value in sections.items()}
+
+
+def named(value: Any) -> Any:
+    """A value as JSON: a record is {type name: its stored array}, and bytes are hexadecimal."""
+    if isinstance(value, msgspec.Struct):
+        tag = value.__struct_config__.tag
+        fields = named(msgspec.structs.astuple(value))
+        return {type(value).__name__: fields if tag is None else [tag, *fields]}
+    if isinstance(value, list | tuple):
+        return [named(each) for each in value]
+    return f"0x{value.hex()}" if isinstance(value, bytes) else value
+
+
+def formats() -> dict[str, object]:
+    """Every stored type that the release defines, whether or not the history uses it."""
+    classes = [
+        each
+        for module in (m, c, pack, snapshot)
+        for each in vars(module).values()
+        if isinstance(each, type) and each.__module__ == module.__name__
+    ]
+    return {
+        "sections": sorted(snapshot._LOADERS),
+        "commands": [each.__name__ for each in get_args(c.AnyCommand | pack.AnyGroup)],
+        "enums": {each.__name__: list(each) for each in classes if issubclass(each, enum.Enum)},
+        "records": {
+            each.__name__: {"tag": each.__struct_config__.tag, "fields": each.__struct_fields__}
+            for each in classes
+            if issubclass(each, msgspec.Struct) and each not in NOT_STORED
+        },
+    }
+
+
+async def main(cluster_file: Path, out: Path) -> None:
+    settings = config.load(cluster_file, {})
+    folder, history = settings.node_data_dir("n1"), History(settings)
+    engine, elected = history.engine, asyncio.Event()
+    engine.subscribe(lambda event: event.kind == "elected" and elected.set())
+    await engine.start()
+    await elected.wait()
+    await history.play("first", "2001b")
+    base, at_snapshot = Base(engine.applied_index, engine.term), history.content()
+    engine._snapshots._start(*base)
+    while not engine._snapshots._kept:  # noqa: ASYNC110  # the engine has no event for it
+        await asyncio.sleep(0.01)
+    await history.play("second", "2001c")
+    await engine.backup(out / "backup.snapshot")
+    await engine.stop()
+
+    # An entry that was truncated, as after a change of leader. Applying it would stop the node.
+    journal = Journal.open(
+        folder / "journal",
+        segment_bytes=SEGMENT_BYTES,
+        snapshot=base,
+        first_index=settings.raft.first_index,
+    )
+    journal.add(b"\x00never committed", journal.last_index + 1, base.term)
+    journal.sync()
+    journal.deleteEntriesFrom(len(journal) - 1)
+    journal.sync()
+    journal.close()
+
+    shutil.rmtree(out / "data", ignore_errors=True)
+    shutil.copytree(folder, out / "data" / "n1")
+    content = {
+        "snapshot": at_snapshot,
+        "journal": named(history.operations),
+        "final": history.content(),
+        "formats": formats(),
+    }
+    json.dump(content, sys.stdout)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*map(Path, sys.argv[1:])))

@@ -1,0 +1,188 @@
+"""Data written by release 0.1.0 loads whole.
+
+States are compared in their stored form, so class names and the layout of `State` do not matter.
+A later release may add sections and trailing fields. The comparison runs without a leader's loops
+or a clock, so retention never applies.
+"""
+
+import json
+import shutil
+
+import msgspec
+import pytest
+
+from tests.release.single_node import single_node
+from tests.support.raft import FAST_ALONE, until
+from tests.support.released import DATA
+from tocsin_node import config
+from tocsin_node.clock import ClusterClock, HostClock
+from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.replica import Replica
+
+CONTENT = json.loads((DATA / "content.json").read_text())
+FORMATS = CONTENT["formats"]
+# (released type, released field) -> current name, for a field renamed without a change of meaning.
+RENAMED_FIELDS = {}
+
+
+def differences(expected, actual, path=""):
+    """Yields where decoded MessagePack differs from the recorded content."""
+    if isinstance(expected, dict) and isinstance(actual, list):
+        ((name, values),) = expected.items()
+        if len(actual) < len(values):
+            yield f"{path}: {name} lost fields"
+        for field, value, found in zip(
+            FORMATS["records"][name]["fields"], values, actual, strict=False
+        ):
+            if field != "snapshot_version":
+                yield from differences(value, found, f"{path}.{field}")
+    elif isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
+        for place, pair in enumerate(zip(expected, actual, strict=True)):
+            yield from differences(*pair, f"{path}[{place}]")
+    elif expected != (f"0x{actual.hex()}" if isinstance(actual, bytes) else actual):
+        yield f"{path}: expected {expected!r:.300}, got {actual!r:.300}"
+
+
+def assert_content(replica, expected):
+    captured = replica.capture()
+    while captured.copy_on():
+        pass
+    head, *chunks = map(msgspec.msgpack.decode, captured.chunks())
+    sections = {"head": head}
+    for name, rows in chunks:
+        sections.setdefault(name, []).append(rows)
+    found = [
+        line for name in expected for line in differences(expected[name], sections.get(name), name)
+    ]
+    assert not found, "\n".join(found)
+
+
+def words(value):
+    """Yields every type name and string in recorded content."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in [*value, *value.values()] if isinstance(value, dict) else value:
+            yield from words(each)
+
+
+def final_column(section, field):
+    (chunk,) = CONTENT["final"][section]
+    ((name, columns),) = chunk.items()
+    return columns[FORMATS["records"][name]["fields"].index(field)]
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with single_node(tmp_path) as made:
+        yield made
+
+
+def install(cluster, source):
+    if source == "folder":
+        shutil.copytree(DATA / "data", cluster.scratch.folder / "data")
+    else:
+        done = cluster.tocsin("restore", str(DATA / "backup.snapshot"))
+        assert done.returncode == 0, done.stderr
+
+
+def new_replica(cluster):
+    return Replica(config.load(cluster.scratch.config, {}), ClusterClock(HostClock()))
+
+
+def test_the_fixtures_cover_every_command_record_section_and_enum_value():
+    in_journal, in_snapshot = set(words(CONTENT["journal"])), set(words(CONTENT["snapshot"]))
+    assert set(FORMATS["commands"]) - in_journal == set()
+    assert set(FORMATS["records"]) - in_journal - in_snapshot == set()
+    assert set(FORMATS["sections"]) - set(CONTENT["snapshot"]) == set()
+    values = {value for each in FORMATS["enums"].values() for value in each}
+    assert values - in_journal - in_snapshot == {"job", "key"}  # scopes that are never stored
+
+
+def test_the_journal_covers_every_record_type():
+    types = set()
+    for segment in (DATA / "data/n1/journal").glob("[0-9]*"):
+        data = segment.read_bytes()
+        while any(data[:32]):  # a 32-byte header holds the payload length at 8 and the type at 12
+            types.add(data[12])
+            data = data[32 + int.from_bytes(data[8:12], "little") :]
+    assert types == {1, 2, 3, 4}  # segment, term, entry, truncation
+
+
+def test_records_keep_their_tags_and_field_order():
+    """Two swapped fields of one type would load and save unnoticed, with the wrong meaning."""
+    structs = [msgspec.Struct]
+    for each in structs:
+        structs.extend(each.__subclasses__())
+    for name, record in FORMATS["records"].items():
+        fields = tuple(RENAMED_FIELDS.get((name, field), field) for field in record["fields"])
+        assert any(
+            each.__struct_config__.tag == record["tag"]
+            and each.__struct_fields__[: len(fields)] == fields
+            for each in structs
+        ), f"no current type has the layout of {name}: {record}"
+
+
+def test_the_snapshot_loads_whole(cluster):
+    (file,) = (DATA / "data/n1/snapshots").iterdir()
+    store, replica = SnapshotStore(file.parent, cluster_id="fixture"), new_replica(cluster)
+    replica.restore(store.read(store.inspect(file)))()
+    assert_content(replica, CONTENT["snapshot"])
+
+
+@pytest.mark.parametrize("source", ["folder", "backup"])
+async def test_released_data_loads_whole_and_again_after_a_restart(cluster, source):
+    install(cluster, source)
+    for _ in range(2):
+        assert_content(await replay(new_replica(cluster)), CONTENT["final"])
+
+
+async def replay(replica):
+    settings, fatal = replica.config, []
+    engine = Engine(
+        node_id="n1",
+        peers=settings.raft_addresses(),
+        data_dir=settings.node_data_dir("n1"),
+        cluster_id=settings.cluster_id,
+        apply=replica.apply,
+        stamp=lambda: 0,
+        options=FAST_ALONE,
+        on_fatal=fatal.append,
+        snapshot=replica,
+        first_index=settings.raft.first_index,
+    )
+    await engine.start()
+    try:
+        await until(lambda: engine.is_serving or fatal)
+    finally:
+        await engine.stop()
+    assert not fatal
+    return replica
+
+
+@pytest.mark.parametrize("source", ["folder", "backup"])
+async def test_a_node_serves_released_data(cluster, source):
+    install(cluster, source)
+    cluster.start()
+    columns = (final_column("jobs", field) for field in ("name", "uid", "deleted"))
+    expected = {name: uid for name, uid, deleted in zip(*columns, strict=True) if not deleted}
+    async with cluster.client() as client:
+        await cluster.leader(client)
+        for namespace in ("first", "second"):
+            async for job in client.list_jobs(namespace):
+                assert job.uid == expected.pop(job.name)
+            job = await client.get_job(f"{namespace}/runs")
+            assert (job.payload, job.priority, job.labels) == (b"\x00\xff", 7, {"team": "data"})
+            # Retention applies to finished runs only.
+            events = [run async for run in client.list_runs(f"{namespace}/subscription")]
+            assert [run.state.name for run in events] == ["PENDING"] * 6
+            assert (await client.trigger(job.name)).state.name == "PENDING"
+    assert not expected
+
+
+def test_the_comparison_allows_only_added_fields():
+    expected = [{"Span": [1, 2, 3]}]
+    assert not list(differences(expected, [[1, 2, 3, "added"]]))
+    for changed in ([[1, 2, 4]], [[1, 2]], [], [[1, 2, 3]] * 2, None):
+        assert list(differences(expected, changed))

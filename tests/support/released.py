@@ -1,0 +1,85 @@
+"""Runs the code of the last release beside the current code, in real processes.
+
+The released source comes from the git history and runs on the current environment's libraries.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tocsin_node.verify.scratch import Scratch
+
+COMMIT = "c8614070f211b886fa8baa144a2fecbe940f0792"
+ROOT = Path(__file__).parents[2]
+DATA = ROOT / "tests" / "data" / "release-0.1.0"
+SMALL_LOG = SETTINGS.replace("raft: {", "raft: {snapshot_every: 1MiB, ")
+
+
+def extract(folder: Path, commit: str = COMMIT) -> dict[str, str]:
+    """Unpacks a commit's source and returns the environment variables that make Python import it.
+
+    Skips the test if the commit is unavailable, or fails it under CI=true.
+    """
+    try:
+        archive = subprocess.run(
+            ["git", "archive", commit, "client", "node"], cwd=ROOT, capture_output=True, check=True
+        )
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+        stop(f"needs git and commit {commit[:7]}: use a full clone (git fetch --unshallow)")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return {"PYTHONPATH": f"{folder / 'client'}{os.pathsep}{folder / 'node'}"}
+
+
+def python(variables: dict[str, str], *arguments: str | Path) -> str:
+    """Runs Python with extra environment variables, expects success and returns its output."""
+    inherited = {key: value for key, value in os.environ.items() if not key.startswith("TOCSIN_")}
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        env=inherited | variables,
+        capture_output=True,
+        text=True,
+        timeout=3 * PATIENCE_S,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+class MixedCluster(Cluster):
+    """A cluster in which each node runs either the released or the current code."""
+
+    def __init__(self, scratch: Scratch, released: dict[str, str]) -> None:
+        super().__init__(scratch)
+        self._released = released
+
+    def start_node(self, node_id: str, *flags: str, released: bool) -> None:
+        """Starts a node on its data folder, stopping it first if it is running."""
+        if (process := self.scratch.processes.get(node_id)) is not None:
+            process.terminate()
+            process.wait(PATIENCE_S)
+        self.scratch.environment[node_id] = self._released if released else {}
+        self.scratch.start_node(node_id, *flags)
+
+
+@pytest.fixture(scope="session")
+def released(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """Environment variables under which a Python process imports the released code."""
+    return extract(tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture
+def mixed(tmp_path: Path, released: dict[str, str]) -> Iterator[MixedCluster]:
+    """Nodes n1, n2 and n3, not yet started, that take a snapshot after each MiB of log."""
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SMALL_LOG)
+    try:
+        yield MixedCluster(scratch, released)
+    finally:
+        scratch.stop()
