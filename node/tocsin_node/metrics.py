@@ -120,7 +120,7 @@ class Metrics:
         self._jobs = gauge("jobs", "Jobs that are stored.")
         self._active = gauge("active_runs", "Runs that have not ended.")
         self._dead_letters = gauge("dead_letters", "Runs that are kept as FAILED.")
-        self._alerts = gauge("alerts", "Jobs that have not succeeded in time.")
+        self._alerts = gauge("alerts", "Jobs that have not succeeded in time or cannot be planned.")
         self._dropped_events = gauge(
             "dropped_events", "Events that subscriptions which exist were not told of."
         )
@@ -240,7 +240,7 @@ class Metrics:
         self._jobs.set(len(state.jobs))
         self._active.set(len(state.waiting) + len(state.leases))
         self._dead_letters.set(state.failed_count)
-        self._alerts.set(len(state.alerts.raised))
+        self._alerts.set(state.alerts.count())
         self._dropped_events.set(sum(each.count for each in state.dropped_events.values()))
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)

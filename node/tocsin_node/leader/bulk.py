@@ -66,7 +66,7 @@ class Wide(LeaderLoop):
     def __init__(
         self, replica: Replica, *, may_plan_zones: Callable[[], bool] = lambda: True
     ) -> None:
-        super().__init__("bulk operations")
+        super().__init__("wide changes")
         self._replica = replica
         self._may_plan_zones = may_plan_zones
         self._walked = 0  # id of the change whose names are being walked through
@@ -77,6 +77,9 @@ class Wide(LeaderLoop):
     def _on_start(self) -> None:
         """Goes on with what the state says is not over."""
         self._walked = 0
+
+    async def _clean_up(self) -> None:
+        self._replica.state.alerts.unplannable.clear()  # this loop may stop after the ticker
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and changes.wide:
@@ -102,7 +105,7 @@ class Wide(LeaderLoop):
         names = await self._next_names(change)
         if not names:
             await self._replica.execute_many([EndWide(change.id)], reserved=True)
-            log.info("wide change %d (%s %s) is over", change.id, change.kind, change.subject)
+            log.info("wide change %d (%s %s) finished", change.id, change.kind, change.subject)
             return
         await self._deal_with(change, names)
         self._cursor = names[-1]  # goes into the log with the next piece
@@ -162,10 +165,13 @@ class Wide(LeaderLoop):
 
     def _step(self, walk: Walk, change: BulkOperation, name: str) -> Command | None:
         """The next step for one name; what cannot be planned must not keep the others waiting."""
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
         try:
-            return walk.step(self._replica.state, change, name, self._replica.clock.now_ms())
-        except Exception:
-            log.exception("%s cannot be reached by wide change %d; left alone", name, change.id)
+            return walk.step(state, change, name, now_ms)
+        except Exception as error:
+            log.exception("wide change %d cannot plan job %s; skipping it", change.id, name)
+            if (job := state.job(name)) is not None:
+                state.alerts.plan_failed(job, error, now_ms)  # the ticker clears it
             return None
 
     def _refused(self, change: BulkOperation, results: Iterable[object]) -> bool:
@@ -176,7 +182,7 @@ class Wide(LeaderLoop):
             if isinstance(result, Rejected) and result.reason not in _MOVED
         ]
         for result in found:
-            log.error("a step of wide change %d was refused: %s", change.id, result.message)
+            log.error("a step of wide change %d was rejected: %s", change.id, result.message)
         return bool(found)
 
 

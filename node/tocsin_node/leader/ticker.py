@@ -7,6 +7,9 @@ on, so repeating one, or a second leader's, changes nothing.
 It sleeps until the next due time and is woken by changes of jobs; there is no tick. One sleep lasts
 at most two seconds, because cluster time can be set forward or run faster for a while, and no timer
 says so.
+
+A job that cannot be planned gets an alert and is skipped until it changes or its retry is due. Its
+mark does not move, so no occurrence is lost.
 """
 
 from __future__ import annotations
@@ -36,8 +39,12 @@ SLICE_MS = 4  # planning between two turns of the event loop
 SLICE_STEPS = 10  # jobs between two looks at the clock
 CROWDED_MS = 20  # longest sleep when more jobs are due within a second than are looked at
 NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
+REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
+REPLANS_MAX = 500  # such attempts per refill, so that they do not delay other jobs
 
 Step = Fires | ReplanJob | ReplanZones
+
+_TRANSIENT = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.NOT_DUE})
 
 log = logging.getLogger(__name__)
 
@@ -65,23 +72,31 @@ class Ticker(LeaderLoop):
         self._backlog: deque[Job] = deque()
         self._edited = False  # some job, since the backlog was read; else only fires change them
         self._in_flight: set[str] = set()  # jobs with a decision on its way; asked, never walked
-        self._unplannable: dict[str, Job] = {}  # left alone until they change
+        self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
+        self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
         self._zones_told = False  # that this node's tzdata is too old, in this term
         self._look_ms = 0  # no job that may be planned is due before, while some are left alone
         self._full = False  # as many runs are waiting as may
         replica.subscribe(self._on_changes)
+        replica.alarms.add("planning", self._alarms, leader_only=True)
 
     def _on_start(self) -> None:
         """Begins to fire, each job from its mark."""
         self._backlog.clear()
         self._in_flight.clear()
         self._unplannable.clear()
+        self._replan_ms.clear()
         self._zones_told = False
         self._full = False
+
+    async def _clean_up(self) -> None:
+        self._replica.state.alerts.unplannable.clear()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and (changes.jobs or (self._full and changes.runs)):
             self._edited = self._edited or changes.anew or changes.state.has_edits
+            if changes.state.alerts.unplannable:
+                self._clear_alerts(changes)
             self._wake.set()
 
     async def _pass(self) -> None:
@@ -102,7 +117,7 @@ class Ticker(LeaderLoop):
         # As many as there is room for are planned together, since more of them are alike then.
         steps = await self._plan(min(room, free * BATCH_MAX))
         for batch in _batches(steps):
-            self._tasks.spawn(self._propose(batch), "a proposal of the ticker")
+            self._tasks.spawn(self._propose(batch), "proposing scheduled runs")
         if not (steps or self._backlog):
             await self._wake.wait(self._sleep_ms())
 
@@ -116,7 +131,7 @@ class Ticker(LeaderLoop):
         room = state.limits.pending_runs - len(state.waiting) - len(self._in_flight)
         if room <= 0 and not self._full:
             most = state.limits.pending_runs
-            log.warning("nothing fires while %d runs are waiting, the most there may be", most)
+            log.warning("scheduling is suspended: the limit of %d pending runs is reached", most)
         self._full = room <= 0
         return room
 
@@ -127,6 +142,7 @@ class Ticker(LeaderLoop):
         there are any, due jobs are gone through in steps; if there are many, with pauses.
         """
         state, in_flight, self._edited = self._replica.state, self._in_flight, False
+        self._release_retries()
         if not self._unplannable:
             self._look_ms = now_ms = self._replica.clock.now_ms()
             due = state.due.jobs(now_ms, BACKLOG_MAX + len(in_flight))
@@ -213,10 +229,11 @@ class Ticker(LeaderLoop):
             if not self._zones_told:
                 self._zones_told = True
                 log.warning(
-                    "jobs with a time zone wait for a leader with the cluster's tzdata, first %s",
+                    "this node's tzdata is older than the cluster's; jobs with a time zone, "
+                    "such as %s, wait for another leader",
                     job.name,
                 )
-            self._unplannable[job.name] = job
+            self._skip(job, "the leader's tzdata is older than the cluster's", quiet=True)
             return None
         try:
             step = planner.replan(state, job, now_ms) if state.wide_active else None
@@ -224,13 +241,11 @@ class Ticker(LeaderLoop):
                 return step
             calendars = state.calendars_of(job.template) if job.template.exclusions else ()
             answer = planner.due(job, now_ms, calendars)
-        except Exception:
-            log.exception("job %s cannot be planned; it is left alone until it changes", job.name)
-            self._unplannable[job.name] = job
+        except Exception as error:
+            self._skip(job, error)
             return None
         if not answer[0] and answer[1].mark_time_ms == job.mark_time_ms:
-            log.error("job %s is due at %s, yet nothing is", job.name, job.due_time_ms)
-            self._unplannable[job.name] = job
+            self._skip(job, "the job is due, but its schedules yield no occurrence")
             return None
         self._unplannable.pop(job.name, None)
         return answer
@@ -246,26 +261,59 @@ class Ticker(LeaderLoop):
                 if isinstance(result, Rejected)
             ]
             for name, rejected in refused:
-                if rejected.reason not in (
-                    Reason.STALE_PLAN,
-                    Reason.JOB_NOT_FOUND,
-                    Reason.NOT_DUE,
-                ):
-                    log.error("firing %s was refused: %s", name, rejected.message)
-                    self._leave_alone(name)
+                job = self._replica.state.job(name)
+                if job is not None and rejected.reason not in _TRANSIENT:
+                    self._skip(job, f"its plan was rejected: {rejected.message}")
             if any(rejected.reason is Reason.NOT_DUE for _, rejected in refused):
                 await asyncio.sleep(NOT_DUE_MS / 1_000)
         except RaftError as error:
-            log.info("%d decisions are open: %s", len(names), error)
+            log.info("outcome of %d scheduling decisions is unknown: %s", len(names), error)
             await asyncio.sleep(RETRY_MS / 1_000)
         finally:
             self._in_flight.difference_update(names)
             self._wake.set()
 
-    def _leave_alone(self, name: str) -> None:
-        job = self._replica.state.jobs.get(name)
-        if job is not None:
-            self._unplannable[name] = job
+    def _skip(self, job: Job, cause: str | Exception, *, quiet: bool = False) -> None:
+        """Raises the alert of a job that cannot be planned, and schedules its retry."""
+        clock = self._replica.clock
+        self._unplannable[job.name] = job
+        self._replan_ms.setdefault(job.name, clock.elapsed_ms() + REPLAN_MS)
+        if self._replica.state.alerts.plan_failed(job, cause, clock.now_ms()) and not quiet:
+            error = cause if isinstance(cause, Exception) else None
+            log.error("alert: cannot plan job %s: %s", job.name, cause, exc_info=error)
+
+    def _release_retries(self) -> None:
+        """Stops skipping the jobs whose retry is due. Their alerts stay until they fire."""
+        elapsed_ms = self._replica.clock.elapsed_ms()
+        for name, retry_ms in list(islice(self._replan_ms.items(), REPLANS_MAX)):
+            if retry_ms > elapsed_ms:
+                break
+            del self._replan_ms[name]
+            job = self._unplannable.get(name)
+            if job is not None and not self._may_plan_zones() and planner.needs_zones(job.template):
+                self._replan_ms[name] = elapsed_ms + REPLAN_MS  # a retry would fail again
+            else:
+                self._unplannable.pop(name, None)
+
+    def _clear_alerts(self, changes: Changes) -> None:
+        """Clears the planning alerts of jobs that fired or were edited, paused or deleted."""
+        failures = changes.state.alerts.unplannable
+        for name in failures.keys() & changes.jobs:
+            job = changes.state.job(name)
+            if job is None or _progress(job) != _progress(failures[name].job):
+                del failures[name]
+                self._unplannable.pop(name, None)
+                self._replan_ms.pop(name, None)
+                log.info("alert over: job %s was planned, changed or deleted", name)
+
+    def _alarms(self) -> list[str]:
+        """One alarm for all jobs that cannot be planned, naming the oldest failure."""
+        failures = self._replica.state.alerts.unplannable
+        return [
+            f"the leader cannot plan job {name}{' and others' if len(failures) > 1 else ''}: "
+            f"{failure.cause} (tocsin job list --filter alert=true)"
+            for name, failure in islice(failures.items(), 1)
+        ]
 
     def _sleep_ms(self) -> int | None:
         """How long nothing can come due; None: until a job changes."""
@@ -318,6 +366,11 @@ class _Groups:
                     [job.phase.uid for job in jobs],
                     [job.phase.version for job in jobs],
                 )
+
+
+def _progress(job: Job) -> tuple[int, int, int | None, bool]:
+    """The fields that change when a job gets a new plan."""
+    return job.version, job.mark_time_ms, job.due_time_ms, job.paused
 
 
 def _names(step: Step) -> Sequence[str]:

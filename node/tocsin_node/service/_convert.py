@@ -31,6 +31,7 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.store.alerts import PlanFailure
 from tocsin_node.core.store.state import State
 from tocsin_node.service._exclusions import note_of
 
@@ -130,7 +131,9 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     if stored.watch is not None:
         _watch(proto, stored, stored.watch)
     proto.finished = stored.finished
-    if stored.template.exclusions or state.wide_active:
+    if (failure := state.alerts.unplannable.get(stored.name)) is not None:
+        _plan_alert(proto, failure)  # no exclusion note: it needs the planner, which fails
+    elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
     proto.occurrence_run_count = stored.run_count
     proto.dead_letter_count = len(state.failed.get(stored.name, ()))
@@ -141,6 +144,14 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         state.pending.get(stored.name, ())
     )
     return proto
+
+
+def _plan_alert(proto: job_pb2.Job, failure: PlanFailure) -> None:
+    if proto.HasField("alert"):
+        proto.alert.message += f"; {failure.message}"
+    else:
+        put_time(proto.alert.raise_time, failure.time_ms)
+        proto.alert.message = failure.message
 
 
 def _watch(proto: job_pb2.Job, stored: Job, watch: AlertState) -> None:

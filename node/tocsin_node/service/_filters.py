@@ -201,7 +201,7 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
 _JOB_FLAGS: Mapping[str, JobTest] = {
     "paused": lambda job, state: job.paused,
     "finished": lambda job, state: job.finished,
-    "alert": lambda job, state: job.name in state.alerts.raised,
+    "alert": lambda job, state: state.alerts.has(job.name),
     "dead_letters": lambda job, state: job.name in state.failed,
 }
 

@@ -96,7 +96,7 @@ class ClusterService:
             process_id=os.getpid(),
             incarnation=state.incarnation,
             rejoining=not engine.has_vote,
-            alert_count=len(state.alerts.raised),
+            alert_count=state.alerts.count(),
             dead_letter_count=state.failed_count,
             tzdata_version=state.tzdata,
             alarms=self._fitness.alarms(leads=self._standing.serves),

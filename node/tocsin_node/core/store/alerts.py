@@ -3,21 +3,62 @@
 from __future__ import annotations
 
 import heapq
+from dataclasses import dataclass
 
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.book import OrderedSet
 
+CAUSE_LENGTH_MAX = 300  # characters
+
+
+@dataclass(frozen=True, slots=True)
+class PlanFailure:
+    """Why the leader cannot plan a job, and since when (UTC milliseconds)."""
+
+    job: Job  # as it was when planning failed
+    cause: str
+    time_ms: int
+
+    @property
+    def message(self) -> str:
+        return f"the leader cannot plan this job: {self.cause}"
+
 
 class Alerts:
-    """The alerts of `must_succeed_within`, derived from the jobs."""
+    """The jobs that need attention.
 
-    __slots__ = ("_heap", "_jobs", "_watched", "raised")
+    `raised` is derived from the replicated jobs. `unplannable` is local to the leader, because
+    planning depends on its release and time zone data: it is not in snapshots, and no command may
+    read it. Such a job stays due, so the next leader either plans it or raises the alert again.
+    """
+
+    __slots__ = ("_heap", "_jobs", "_watched", "raised", "unplannable")
 
     def __init__(self, jobs: dict[str, Job]) -> None:
         self._jobs = jobs
         self.raised: OrderedSet = {}  # jobs that have not succeeded in time
+        self.unplannable: dict[str, PlanFailure] = {}  # by job, oldest first
         self._watched: dict[str, int] = {}  # each job's current time in the heap
         self._heap: list[tuple[int, str]] = []  # may hold outdated times
+
+    def has(self, name: str) -> bool:
+        """Whether a job has an alert of either kind."""
+        return name in self.raised or name in self.unplannable
+
+    def count(self) -> int:
+        """The number of jobs that have an alert of either kind."""
+        both = self.raised.keys() & self.unplannable.keys()
+        return len(self.raised) + len(self.unplannable) - len(both)
+
+    def plan_failed(self, job: Job, cause: str | Exception, now_ms: int) -> bool:
+        """Raises or updates a job's planning alert. Returns whether the alert is new."""
+        if isinstance(cause, Exception):
+            cause = f"{type(cause).__name__}: {cause}"
+        cause = " ".join(cause.split())[:CAUSE_LENGTH_MAX]
+        before = self.unplannable.get(job.name)
+        since_ms = now_ms if before is None else before.time_ms
+        self.unplannable[job.name] = PlanFailure(job, cause, since_ms)
+        return before is None
 
     def next_ms(self) -> int | None:
         """Before this instant no alert is due (UTC milliseconds); None: never."""
