@@ -49,7 +49,10 @@ async def test_a_queue_gives_out_what_its_limit_lets_in_and_goes_on_when_one_end
         await asyncio.sleep(1)
         assert worker.silent()
         waits = [name for name in runs if node.run(name).state is RunState.PENDING]
-        assert node.dispatcher.explain(node.run(waits[0])) == "queue default holds 2 of 2 runs"
+        assert (
+            node.dispatcher.explain(node.run(waits[0]))
+            == "queue default is at its concurrency limit of 2"
+        )
         for _ in range(3):
             await worker.succeed(held.pop(0).lease)
             held += await worker.take()
@@ -69,7 +72,7 @@ async def test_a_limit_that_other_jobs_share_wakes_them() -> None:
             (second,) = await triggered(node, 1, "default/b", **kind)
             await asyncio.sleep(1)
             assert worker.silent()
-            assert "holds 1 of 1 runs" in node.dispatcher.explain(node.run(second))
+            assert "is at its concurrency limit of 1" in node.dispatcher.explain(node.run(second))
             await worker.succeed(item.lease)
             assert await worker.take_runs(1) == [second]
             assert node.run(second).last_token > node.run(first).last_token

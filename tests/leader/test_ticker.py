@@ -150,7 +150,7 @@ async def test_an_edit_that_overtakes_a_decision_is_planned_anew() -> None:
         await asyncio.sleep(0)
         # The edit was planned before the decision arrived, and is applied after it.
         node.engine.open.set()
-        with pytest.raises(Exception, match="changed meanwhile"):
+        with pytest.raises(Exception, match="changed concurrently"):
             await edit
         node.engine.open.clear()
         await asyncio.sleep(10)

@@ -99,7 +99,7 @@ def test_a_node_that_meets_a_command_of_a_newer_release_stops_and_says_so() -> N
         msgspec.msgpack.encode(OfTheNextRelease()),
         c.encode(c.UseSchema(SCHEMA + 1)),
     ):
-        with pytest.raises(c.UnknownCommand, match=r"newer .*on this node"):
+        with pytest.raises(c.UnknownCommand, match=r"; upgrade this node"):
             c.decode(data)
 
 
@@ -114,7 +114,7 @@ def test_a_snapshot_says_which_schema_its_cluster_uses() -> None:
     state.schema = SCHEMA
     assert restore(snapshot(state)).schema == SCHEMA
     state.schema = SCHEMA + 1
-    with pytest.raises(msgspec.DecodeError, match="run a newer one"):
+    with pytest.raises(msgspec.DecodeError, match="upgrade this node"):
         restore(snapshot(state))
 
 
@@ -122,5 +122,5 @@ def test_a_snapshot_of_another_version_is_refused_by_name(monkeypatch: pytest.Mo
     with monkeypatch.context() as former:
         former.setattr("tocsin_node.core.snapshot.SNAPSHOT_VERSION", 4)
         data = snapshot(State())
-    with pytest.raises(msgspec.DecodeError, match="has version 4, and this release reads"):
+    with pytest.raises(msgspec.DecodeError, match="has version 4, but this release reads"):
         restore(data)

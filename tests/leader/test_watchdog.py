@@ -109,7 +109,7 @@ def test_alerts_their_ends_and_dead_letters_are_told_once(caplog: pytest.LogCapt
         error.error.kind = "Boom\nerror forged"
         await worker.report(error)
         why = r"Boom\nerror forged: not retryable"
-        assert told() == [f"dead letter: run {run} failed for good: {why}"]
+        assert told() == [f"dead letter: run {run} failed permanently: {why}"]
         await node.depose()
         node.elect()
         worker = node.worker()
@@ -118,7 +118,7 @@ def test_alerts_their_ends_and_dead_letters_are_told_once(caplog: pytest.LogCapt
         await node.trigger()
         (item,) = await worker.take()
         await worker.succeed(item.lease)
-        assert told() == [f"alert over: job {JOB}: all is well again"]
+        assert told() == [f"alert over: job {JOB}: a run succeeded or the job was edited"]
         await node.stop()
 
     play()
@@ -149,6 +149,5 @@ def test_dropped_events_are_told_at_first_and_when_they_have_doubled(
     play()
     messages = [record.getMessage() for record in caplog.records]
     assert [each for each in messages if each.startswith("events dropped")] == [
-        f"events dropped: subscription default/ops has no room, {count} so far"
-        for count in (1, 2, 4)
+        f"events dropped: subscription default/ops is full, {count} so far" for count in (1, 2, 4)
     ]

@@ -139,7 +139,7 @@ async def test_a_pause_keeps_runs_waiting_and_says_so(
     await create(one, "other")
     third = await trigger(one, "other")
     shown = (await one.runs.GetRun(run_pb2.GetRunRequest(name=third))).run
-    assert shown.state_reason == f"{noun} default holds 1 of 1 runs"
+    assert shown.state_reason == f"{noun} default is at its concurrency limit of 1"
 
 
 async def test_resuming_what_is_not_paused_changes_nothing(cluster: Cluster, queues: Any) -> None:

@@ -103,8 +103,8 @@ def unpack(payload: bytes) -> list[AnyCommand | AnyGroup]:
         groups = _decoder.decode(memoryview(payload)[1:])
     except msgspec.ValidationError as error:
         raise UnknownCommand(
-            f"the log holds commands that this release does not know ({error}): a newer release "
-            "wrote them, run that one on this node"
+            f"the log contains commands unknown to this release ({error}): a newer release "
+            "wrote them; upgrade this node"
         ) from error
     found: list[AnyCommand | AnyGroup] = []
     for group in groups:

@@ -594,8 +594,8 @@ def decode(data: bytes) -> AnyCommand:
         command = _decoder.decode(data)
     except msgspec.ValidationError as error:
         raise UnknownCommand(
-            f"the log holds a command that this release does not know ({error}): a newer release "
-            "wrote it, run that one on this node"
+            f"the log contains a command unknown to this release ({error}): a newer release "
+            "wrote it; upgrade this node"
         ) from error
     check_schema(command)
     return command
@@ -615,8 +615,8 @@ def check_schema(command: Command) -> None:
     """Raises UnknownCommand if the cluster is about to use what this release does not know."""
     if isinstance(command, UseSchema) and command.level > SCHEMA:
         raise UnknownCommand(
-            f"the cluster uses commands of schema {command.level}, and this release knows up to "
-            f"{SCHEMA}: run a newer one on this node"
+            f"the cluster uses command schema {command.level}, but this release supports up to "
+            f"{SCHEMA}; upgrade this node"
         )
 
 

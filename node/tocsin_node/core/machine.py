@@ -152,7 +152,9 @@ def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
     if command.incarnation == state.incarnation:
         return Applied(repeated=True)
     if command.before != state.incarnation:
-        return Rejected(Reason.STALE_PLAN, f"the cluster is {state.incarnation or 'not named yet'}")
+        return Rejected(
+            Reason.STALE_PLAN, f"the cluster incarnation is {state.incarnation or 'not set yet'}"
+        )
     state.incarnation = command.incarnation
     if command.restored:
         held = tuple(sorted(state.leases))  # on a node that loaded a snapshot they lie otherwise

@@ -411,13 +411,13 @@ def restore_chunks(
     head = msgspec.msgpack.decode(next(remaining, b""), type=_Head)
     if head.snapshot_version != SNAPSHOT_VERSION:
         raise msgspec.DecodeError(
-            f"the snapshot has version {head.snapshot_version}, and this release reads "
-            f"{SNAPSHOT_VERSION}: run the one that wrote it, or begin with an empty data folder"
+            f"the snapshot has version {head.snapshot_version}, but this release reads version "
+            f"{SNAPSHOT_VERSION}; run the release that wrote it"
         )
     if head.schema > SCHEMA:
         raise msgspec.DecodeError(
-            f"the snapshot is of a cluster that uses schema {head.schema}, and this release knows "
-            f"up to {SCHEMA}: run a newer one on this node"
+            f"the snapshot uses command schema {head.schema}, but this release supports up to "
+            f"{SCHEMA}; upgrade this node"
         )
     state = State(on_names)
     state.index, state.term, state.time_ms = head.index, head.term, head.time_ms
@@ -436,10 +436,10 @@ def restore_chunks(
             state.loaded_indexed.clear()
             return state
         if section.name not in _LOADERS:
-            raise msgspec.DecodeError(f"a snapshot's section {section.name!r} is not known here")
+            raise msgspec.DecodeError(f"unknown snapshot section {section.name!r}")
         decode_rows, load = _LOADERS[section.name]
         load(state, decode_rows(section.rows))
-    raise msgspec.DecodeError("the snapshot ends before its end")
+    raise msgspec.DecodeError("the snapshot is truncated")
 
 
 def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:

@@ -57,7 +57,7 @@ class Backfills(LeaderLoop):
         if not isinstance(result, Rejected):
             return
         if result.reason not in _MOVED:
-            log.error("a step of backfill %d was refused: %s", change.id, result.message)
+            log.error("a step of backfill %d was rejected: %s", change.id, result.message)
         await asyncio.sleep(RETRY_MS / 1_000)
 
     def _next(self, change: BulkOperation) -> Command | None:

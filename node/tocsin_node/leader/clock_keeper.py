@@ -53,7 +53,7 @@ class ClockKeeper(LeaderLoop):
                     forward_ms / 1_000,
                 )
             else:
-                log.warning("cluster time is known: source %s %s", source, node_id)
+                log.warning("cluster time established from source %s %s", source, node_id)
             await self._replica.execute(ClockBase(source, node_id, forward_ms), reserved=True)
             self._logged = now
         self._tell()

@@ -82,7 +82,7 @@ class Deadlines(LeaderLoop):
         batch = self._overdue()
         if batch:
             self._ending.update(batch)
-            self._tasks.spawn(self._end(batch), "the end of runs that did not start")
+            self._tasks.spawn(self._end(batch), "ending runs that missed their start deadline")
             await asyncio.sleep(0)
             return
         sleep_ms = None
@@ -107,9 +107,9 @@ class Deadlines(LeaderLoop):
             results = await self._replica.execute_many([Lapse(n) for n in names], reserved=True)
             for name, result in zip(names, results, strict=True):
                 if isinstance(result, Rejected) and result.reason not in _MOVED:
-                    log.error("ending %s, which did not start, was refused: %s", name, result)
+                    log.error("cannot end run %s after its start deadline: %s", name, result)
         except RaftError as error:
-            log.info("the end of %d runs is open: %s", len(names), error)
+            log.info("outcome of ending %d runs is unknown: %s", len(names), error)
             await asyncio.sleep(RETRY_MS / 1_000)
         finally:
             self._ending.difference_update(names)

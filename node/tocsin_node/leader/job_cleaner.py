@@ -42,7 +42,9 @@ class JobCleaner(LeaderLoop):
         for command in found:
             (result,) = await self._replica.execute_many([command], reserved=True)
             if isinstance(result, Rejected) and result.reason is not Reason.JOB_NOT_FOUND:
-                log.error("what job %s left was not cancelled: %s", command.job, result.message)
+                log.error(
+                    "cannot cancel the runs of deleted job %s: %s", command.job, result.message
+                )
 
     def _slice(self, job: Job) -> CancelDeleted:
         runs = self._replica.state.runs

@@ -328,7 +328,11 @@ class Leases(LeaderLoop):
         try:
             await self._replica.execute_many(used, reserved=True)
         except RaftError as error:
-            log.info("what %d silent leases have used is open: %s", len(used), error)
+            log.info(
+                "outcome of recording the elapsed time of %d leases is unknown: %s",
+                len(used),
+                error,
+            )
 
     # -- ends --------------------------------------------------------------------------------------
 
@@ -355,12 +359,12 @@ class Leases(LeaderLoop):
             except RaftError as error:
                 if self._loop is None:
                     raise
-                log.info("the end of %d leases is open: %s", len(ends), error)
+                log.info("outcome of ending %d leases is unknown: %s", len(ends), error)
                 await asyncio.sleep(RETRY_MS / 1_000)
 
     def end_soon(self, ends: Sequence[Expire | Release]) -> None:
         """As `end`, for who does not wait for it."""
-        self._tasks.spawn(self._end_logged(ends), "the end of leases")
+        self._tasks.spawn(self._end_logged(ends), "ending leases")
 
     async def _end_logged(self, ends: Sequence[Expire | Release]) -> None:
         for command, result in zip(ends, await self.end(ends), strict=True):
@@ -412,7 +416,7 @@ class Leases(LeaderLoop):
         if ends:
             self.end_soon(ends)
         if silent:
-            self._tasks.spawn(self._log_used(silent), "the silence of leases")
+            self._tasks.spawn(self._log_used(silent), "recording elapsed lease time")
 
     def _overdue(self, name: str, live: _Live) -> Expire | Release | None:
         """How a lease ends, if it is over; nobody renews it from then on."""

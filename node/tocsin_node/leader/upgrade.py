@@ -35,9 +35,7 @@ class Upgrade(LeaderLoop):
     async def _pass(self) -> None:
         level = self._understood()
         if level > self._replica.state.schema:
-            log.info(
-                "every member understands commands of schema %d: it is used from now on", level
-            )
+            log.info("all members support command schema %d; enabling it", level)
             await self._replica.execute(UseSchema(level), reserved=True)
         await asyncio.sleep(LOOK_S)
 

@@ -56,9 +56,9 @@ class Watchdog(LeaderLoop):
             if run is not None and run.state is RunState.FAILED and run.end_index == index
         ]
         for run in dead[:TOLD_MAX]:
-            log.warning("dead letter: run %s failed for good: %s", run.name, run.reason)
+            log.warning("dead letter: run %s failed permanently: %s", run.name, run.reason)
         if len(dead) > TOLD_MAX:
-            log.warning("dead letters: %d more runs failed for good", len(dead) - TOLD_MAX)
+            log.warning("dead letters: %d more runs failed permanently", len(dead) - TOLD_MAX)
 
     def _tell_of_ends(self, changes: Changes) -> None:
         """Logs the alerts that are over."""
@@ -68,7 +68,11 @@ class Watchdog(LeaderLoop):
                 self._alerted[name] = None
             elif name in self._alerted:
                 del self._alerted[name]
-                why = "all is well again" if name in jobs else "the job was deleted"
+                why = (
+                    "a run succeeded or the job was edited"
+                    if name in jobs
+                    else "the job was deleted"
+                )
                 log.warning("alert over: job %s: %s", name, why)
 
     def _tell_of_dropped(self, changes: Changes) -> None:
@@ -80,7 +84,7 @@ class Watchdog(LeaderLoop):
             if dropped.count >= 2 * self._dropped.get(name, 0):
                 self._dropped[name] = dropped.count
                 log.warning(
-                    "events dropped: subscription %s has no room, %d so far", name, dropped.count
+                    "events dropped: subscription %s is full, %d so far", name, dropped.count
                 )
 
     async def _pass(self) -> None:

@@ -44,11 +44,11 @@ def raise_alert(state: State, command: RaiseAlert) -> Result:
     if job is None or job.uid != command.uid:
         return Rejected(Reason.JOB_NOT_FOUND, f"no job {command.name}", {"job": command.name})
     if job.watch is None:
-        return Rejected(Reason.NOT_READY, f"job {job.name} need not succeed within any time")
+        return Rejected(Reason.NOT_READY, f"job {job.name} has no success deadline")
     if job.watch.alert_time_ms is not None:
         return Applied(job, repeated=True)
     if (due_ms := job.alert_due_ms) is None or due_ms > state.time_ms:
-        return Rejected(Reason.NOT_DUE, f"job {job.name} may still succeed in time")
+        return Rejected(Reason.NOT_DUE, f"the success deadline of job {job.name} has not passed")
     watch = replace(job.watch, alert_time_ms=state.time_ms, alert_index=state.index)
     job = replace(job, watch=watch)
     put_job(state, job)

@@ -110,21 +110,25 @@ def cannot_begin(state: State, command: BeginBackfill) -> Rejected | None:
     if job is None:
         return Rejected(Reason.JOB_NOT_FOUND, f"no job {command.name}", {"job": command.name})
     if job.uid != command.uid:
-        return Rejected(Reason.STALE_PLAN, f"job {job.name} changed meanwhile")
+        return Rejected(Reason.STALE_PLAN, f"job {job.name} was changed concurrently")
     if (busy := of_job(state, job.name)) is not None:
         return Rejected(
             Reason.WIDE_CHANGE_IN_PROGRESS,
-            f"the last backfill of {job.name} has made {busy.done} of {busy.total} runs; wait for "
-            "it or cancel it",
+            f"a backfill of {job.name} is in progress and has created {busy.done} of "
+            f"{busy.total} runs; wait for it or cancel it",
             {"job": job.name, "change": str(busy.id)},
         )
     going_on = sum(each.kind is WideKind.BACKFILL for each in state.wide_active.values())
     if going_on >= BACKFILLS_MAX:
-        return Rejected(Reason.QUOTA_EXCEEDED, f"{BACKFILLS_MAX} backfills go on")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"the limit of {BACKFILLS_MAX} active backfills is reached"
+        )
     if command.to_ms > job.mark_time_ms:
-        return Rejected(Reason.NOT_DUE, f"{job.name} is decided up to {job.mark_time_ms} ms")
+        return Rejected(
+            Reason.NOT_DUE, f"job {job.name} is scheduled only up to {job.mark_time_ms} ms"
+        )
     if not command.again and command.from_ms <= state.ledger[job.name].floor_ms:
-        return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} begins later")
+        return Rejected(Reason.STALE_PLAN, f"the range starts before the ledger of {job.name}")
     return None
 
 
@@ -132,21 +136,23 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
     """Why runs of a backfill cannot be made now; None when they can."""
     change = state.wide_active.get(command.change)
     if change is None or change.kind is not WideKind.BACKFILL:
-        return Rejected(Reason.STALE_PLAN, f"backfill {command.change} is over")
+        return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has ended")
     order, times = Order.read(change.subject), command.times
     job = state.job(order.job)
     if job is None or job.uid != command.uid:
         return Rejected(Reason.JOB_NOT_FOUND, f"no job {order.job}", {"job": order.job})
     edges = (after_ms(change), *times, min(order.to_ms, job.mark_time_ms) + 1)
     if not times or any(one >= other for one, other in itertools.pairwise(edges)):
-        return Rejected(Reason.STALE_PLAN, f"backfill {change.id} is further than that")
+        return Rejected(Reason.STALE_PLAN, f"backfill {change.id} has already passed that time")
     if len(unfinished(state, job.name)) + len(times) > order.at_once:
-        return Rejected(Reason.BLOCKED, f"{order.at_once} runs of backfill {change.id} go on")
+        return Rejected(
+            Reason.BLOCKED, f"backfill {change.id} already has {order.at_once} active runs"
+        )
     if len(state.waiting) + len(times) > state.limits.pending_runs:
-        message = f"{state.limits.pending_runs} runs are waiting already"
+        message = f"the limit of {state.limits.pending_runs} pending runs is reached"
         return Rejected(Reason.QUOTA_EXCEEDED, message)
     if not order.again and _divided(state, job.name, command) is None:
-        return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} changed meanwhile")
+        return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} was changed concurrently")
     return None
 
 
@@ -217,7 +223,7 @@ def begin_backfill(state: State, command: BeginBackfill) -> Result:
         return refused
     if state.index in state.wide:
         # Its id would be that of another change that began in this very entry.
-        return Rejected(Reason.STALE_PLAN, "another wide change began in the same entry")
+        return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     at_once = min(max(command.at_once, 1), AT_ONCE_MAX)
     order = Order(command.name, command.from_ms, command.to_ms, at_once, command.again)
     change = bulk.begin(state, WideKind.BACKFILL, order.words(), total=command.total)
@@ -257,7 +263,7 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
         return known
     change = state.wide_active.get(command.change)
     if change is None or change.kind is not WideKind.BACKFILL:
-        return Rejected(Reason.STALE_PLAN, f"backfill {command.change} is over")
+        return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has ended")
     order = Order.read(change.subject)
     if command.cancelled:
         for name in unfinished(state, order.job):

@@ -132,7 +132,7 @@ def _forget(state: State) -> None:
 
 
 def _over(id_: int) -> Rejected:
-    return Rejected(Reason.STALE_PLAN, f"wide change {id_} is over")
+    return Rejected(Reason.STALE_PLAN, f"wide change {id_} has ended")
 
 
 def _calendar_holds(state: State, change: BulkOperation, job: Job) -> bool:

@@ -28,7 +28,7 @@ def refusal(state: State, spec: JobSpec) -> Rejected | None:
         if name not in state.calendars:
             return not_found(name)
     if state.current_calendars(spec) != spec.calendars:
-        return Rejected(Reason.STALE_PLAN, "a calendar of the job changed meanwhile")
+        return Rejected(Reason.STALE_PLAN, "a calendar of the job was changed concurrently")
     return None
 
 
@@ -48,7 +48,7 @@ def set_calendar(state: State, command: SetCalendar) -> Result:
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was deleted in the same entry")
     if state.index in state.wide:
         # Its id would be that of another change that began in this very entry.
-        return Rejected(Reason.STALE_PLAN, "another wide change began in the same entry")
+        return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     calendar = Calendar(
         command.name, state.index, state.index, command.spec, state.time_ms, state.time_ms
     )
@@ -65,14 +65,16 @@ def set_refusal(state: State, command: SetCalendar) -> Rejected | None:
     """Why a calendar cannot be stored, whatever else is in the entry."""
     old = state.calendars.get(command.name)
     if (old.version if old is not None else 0) != command.version:
-        return Rejected(Reason.STALE_PLAN, f"calendar {command.name} changed meanwhile")
+        return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was changed concurrently")
     if old is None and len(state.calendars) >= CALENDARS_MAX:
-        return Rejected(Reason.QUOTA_EXCEEDED, f"the cluster holds {CALENDARS_MAX} calendars")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {CALENDARS_MAX} calendars"
+        )
     if (busy := bulk.going_on(state, WideKind.CALENDAR, command.name)) is not None:
         return Rejected(
             Reason.WIDE_CHANGE_IN_PROGRESS,
-            f"the last change of calendar {command.name} has reached {busy.done} of "
-            f"{busy.total} jobs; try again when it has reached all",
+            f"the previous change to calendar {command.name} has updated {busy.done} of "
+            f"{busy.total} jobs; retry when it finishes",
             {"calendar": command.name, "change": str(busy.id)},
         )
     return zones.calendar_refusal(state, command.spec)
@@ -102,7 +104,7 @@ def delete_refusal(state: State, command: DeleteCalendar) -> Rejected | None:
     if jobs := state.calendar_jobs.get(command.name):
         return Rejected(
             Reason.CALENDAR_IN_USE,
-            f"calendar {old.name} is named by {len(jobs)} jobs, {min(jobs)} among them",
+            f"calendar {old.name} is used by {len(jobs)} jobs, including {min(jobs)}",
             {"calendar": old.name, "count": str(len(jobs)), "job": min(jobs)},
         )
     return None

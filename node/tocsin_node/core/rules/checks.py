@@ -26,15 +26,15 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
         if 0 < key.sent_time_ms <= state.requests.floor_ms:
             return Rejected(
                 Reason.REQUEST_EXPIRED,
-                f"request {key.id} was first sent so long ago that it may have been done and be "
-                "forgotten; look whether it was, and use another id if not",
+                f"request {key.id} is too old to be recognized as a repeat; check whether it took "
+                "effect, and if not, resend it with a new id",
                 {"floor_time_ms": str(state.requests.floor_ms)},
             )
         return None
     if known.digest != key.digest:
         return Rejected(
             Reason.REQUEST_ID_REUSED,
-            f"request id {key.id} was used for another request: choose another",
+            f"request id {key.id} was used for a different request; use a new id",
             {"subject": known.subject},
         )
     return Applied(subjects.get(known.subject), repeated=True)
@@ -47,7 +47,7 @@ def remember(state: State, key: RequestKey, subject: str) -> None:
 
 
 def stale(job: Job) -> Rejected:
-    return Rejected(Reason.STALE_PLAN, f"job {job.name} changed meanwhile", etag(job))
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} was changed concurrently", etag(job))
 
 
 def ended(run: Run) -> bool:
@@ -65,7 +65,7 @@ def etag_mismatch(job: Job) -> Rejected:
 def fenced(run: Run) -> Rejected:
     return Rejected(
         Reason.FENCED,
-        f"the lease on {run.name} is over or somebody else has it",
+        f"the lease on {run.name} has ended or belongs to another worker",
         {"current_token": str(run.last_token)},
     )
 

@@ -36,13 +36,14 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
         if state.job(after.job) is None and after.job not in known:
             return Rejected(
                 Reason.JOB_NOT_FOUND,
-                f"{name} is to run after job {after.job}, which does not exist",
+                f"{name} depends on job {after.job}, which does not exist",
                 {"job": after.job},
             )
         others = state.dependants.get(after.job, {})
         if name not in others and len(others) >= DEPENDANTS_MAX:
             return Rejected(
-                Reason.QUOTA_EXCEEDED, f"{DEPENDANTS_MAX} jobs run after {after.job} already"
+                Reason.QUOTA_EXCEEDED,
+                f"job {after.job} has reached its limit of {DEPENDANTS_MAX} dependent jobs",
             )
     return _upstream_refusal(state, name, spec)
 
@@ -65,7 +66,7 @@ def _upstream_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None
                 queue.append(after.job)
         if len(seen) > UPSTREAM_MAX:
             return Rejected(
-                Reason.QUOTA_EXCEEDED, f"{name} comes after more than {UPSTREAM_MAX} jobs"
+                Reason.QUOTA_EXCEEDED, f"{name} depends on more than {UPSTREAM_MAX} jobs"
             )
     return None
 

@@ -28,7 +28,9 @@ def advance(state: State, command: AdvanceFence) -> Result:
     fence = state.fence(command.resource)
     if command.resource not in state.fences and len(state.fences) >= state.limits.fences:
         most = state.limits.fences
-        return Rejected(Reason.QUOTA_EXCEEDED, f"the cluster holds {most} fences")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {most} fences"
+        )
     end_time_ms = state.time_ms + command.ttl_ms
     if fence is not None and fence.token == command.token:
         raised = replace(fence, end_time_ms=max(fence.end_time_ms, end_time_ms))
@@ -46,12 +48,15 @@ def refusal(state: State, command: AdvanceFence) -> Rejected | None:
     if run is None:
         return Rejected(Reason.RUN_NOT_FOUND, f"no run {command.run}", {"run": command.run})
     if run.lease is None or run.lease.token != command.token:
-        message = f"the lease on {run.name} is over or somebody else has it"
+        message = f"the lease on {run.name} has ended or belongs to another worker"
         return Rejected(Reason.FENCED, message, _detail(fence, current_token=run.last_token))
     if fence is not None and (
         fence.token > command.token or (fence.token == command.token and fence.run != run.name)
     ):
-        message = f"{fence.run} has shown token {fence.token} for {command.resource}"
+        message = (
+            f"run {fence.run} already advanced the fence of {command.resource} to token "
+            f"{fence.token}"
+        )
         return Rejected(Reason.FENCED, message, _detail(fence, current_token=run.last_token))
     return None
 

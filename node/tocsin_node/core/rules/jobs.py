@@ -99,15 +99,19 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
     if old is not None:
         return Rejected(
             Reason.JOB_HAS_ACTIVE_RUNS,
-            f"job {command.name} was deleted, and a worker still holds one of its runs; "
-            "try again when it has stopped or its lease is over",
+            f"job {command.name} was deleted, but a worker still holds one of its runs; retry "
+            "after the run stops or its lease expires",
         )
     if len(state.jobs) >= state.limits.jobs:
-        return Rejected(Reason.QUOTA_EXCEEDED, f"the cluster holds {state.limits.jobs} jobs")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {state.limits.jobs} jobs"
+        )
     namespace = namespace_of(command.name)
     if state.jobs_by_namespace[namespace] >= state.limits.jobs_per_namespace:
         most = state.limits.jobs_per_namespace
-        return Rejected(Reason.QUOTA_EXCEEDED, f"namespace {namespace} holds {most} jobs")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"namespace {namespace} has reached its limit of {most} jobs"
+        )
     if (refused := dependants.refusal(state, command.name, command.spec, None)) is not None:
         return refused
     if (refused := notifications.refusal(state, command.name, command.spec)) is not None:
@@ -271,10 +275,14 @@ def replan_job(state: State, command: ReplanJob) -> Result:
     until_ms = bulk.settle_until_ms(change, job)
     named = (command.uid, command.version, command.mark_time_ms, command.calendars)
     if named != (job.uid, job.version, job.mark_time_ms, bulk.calendars_after(state, change, job)):
-        return Rejected(Reason.STALE_PLAN, f"job {job.name} changed meanwhile", checks.etag(job))
+        return Rejected(
+            Reason.STALE_PLAN, f"job {job.name} was changed concurrently", checks.etag(job)
+        )
     mark_ms = command.plan.mark_time_ms
     if mark_ms > until_ms or (command.settled and mark_ms != until_ms):
-        return Rejected(Reason.STALE_PLAN, f"job {job.name} is to be settled up to {until_ms}")
+        return Rejected(
+            Reason.STALE_PLAN, f"job {job.name} must first be scheduled up to {until_ms} ms"
+        )
     job = occurrences.decide_all(state, job, command.decisions)
     if command.settled:
         template = state.interner.template(replace(job.template, calendars=command.calendars))
@@ -316,7 +324,7 @@ def replan_zones(state: State, command: ReplanZones) -> Result:
 
 
 def _not_held(job: Job) -> Rejected:
-    return Rejected(Reason.STALE_PLAN, f"job {job.name} does not wait for that change")
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} is not waiting for that wide change")
 
 
 def trigger_job(state: State, command: TriggerJob) -> Result:
@@ -351,7 +359,8 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
         return checks.no_job(command.name)
     if len(state.waiting) >= state.limits.pending_runs:
         return Rejected(
-            Reason.QUOTA_EXCEEDED, f"{state.limits.pending_runs} runs are waiting already"
+            Reason.QUOTA_EXCEEDED,
+            f"the limit of {state.limits.pending_runs} pending runs is reached",
         )
     return None
 
@@ -373,7 +382,7 @@ def _stale_plan(
     """Refuses a plan that was made for another state of the job than the present one."""
     if state.wide_active and bulk.holding(state, job) is not None:
         return Rejected(
-            Reason.STALE_PLAN, f"job {job.name} waits for a wide change", checks.etag(job)
+            Reason.STALE_PLAN, f"job {job.name} is waiting for a wide change", checks.etag(job)
         )
     named = (command.uid, command.version, command.mark_time_ms)
     if named == (job.uid, job.version, job.mark_time_ms):

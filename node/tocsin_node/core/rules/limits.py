@@ -34,7 +34,7 @@ def refused_by(state: State, run: Run, *, now_ms: int) -> Rejected | None:
             return refusal
         most = most_held(state, run, scope)
         if most and state.held_in(scope) >= most:
-            return _waits(run, scope, f"{words(scope)} holds {most} of {most} runs")
+            return _waits(run, scope, f"{words(scope)} is at its concurrency limit of {most}")
     return None
 
 
@@ -116,10 +116,11 @@ def _shut(gate: ScopeLimits, run: Run, *, now_ms: int) -> Rejected | None:
         return _waits(run, scope, shut_words(gate))
     if gate.rate_runs and level(gate, now_ms) < gate.rate_interval_ms:
         rate = (
-            f"{words(scope)} gives out {gate.rate_runs} per {gate.rate_interval_ms / SECOND_MS:g} s"
+            f"{words(scope)} is limited to {gate.rate_runs} per "
+            f"{gate.rate_interval_ms / SECOND_MS:g} s"
         )
         at = utc_text(permit_time_ms(gate, now_ms))
-        return _waits(run, scope, f"{rate}, the next one not before {at}")
+        return _waits(run, scope, f"{rate}; the next run can start at {at}")
     return None
 
 
@@ -185,7 +186,9 @@ def cannot_set_gate(state: State, command: SetGate | PauseGate) -> Rejected | No
     if isinstance(command, SetGate) and (moved := _gate_moved(old, command.version)) is not None:
         return moved
     if old is None and len(state.gates) >= GATES_MAX:
-        return Rejected(Reason.QUOTA_EXCEEDED, f"{GATES_MAX} queues and namespaces have limits")
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"at most {GATES_MAX} queues and namespaces can have limits"
+        )
     return None
 
 
@@ -203,5 +206,5 @@ def _gate_moved(gate: ScopeLimits | None, version: int) -> Rejected | None:
     if version in (0, current):
         return None
     return Rejected(
-        Reason.ETAG_MISMATCH, f"the limits are at {current}", {"current_etag": str(current)}
+        Reason.ETAG_MISMATCH, f"the limits are at version {current}", {"current_etag": str(current)}
     )

@@ -50,7 +50,8 @@ def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
         others = state.subscriptions.get(watched, {})
         if name not in others and len(others) >= SUBSCRIPTIONS_MAX:
             return Rejected(
-                Reason.QUOTA_EXCEEDED, f"{SUBSCRIPTIONS_MAX} subscriptions watch {watched} already"
+                Reason.QUOTA_EXCEEDED,
+                f"{watched} has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions",
             )
     return None
 

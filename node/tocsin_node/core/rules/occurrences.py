@@ -87,7 +87,7 @@ def settle_job(state: State, command: SettleJob) -> Result:
         (max(each.occurrence_ms or 0, each.behind_to_ms) for each in command.decisions), default=0
     )
     if max(newest_ms, command.plan.mark_time_ms) > state.time_ms:
-        return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is still to come")
+        return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is in the future")
     run_count = decide_each(state, job, command.decisions)
     move_on(state, [planned(job, command.plan, run_count=run_count)])
     return _DONE

@@ -181,9 +181,9 @@ def lapse(state: State, command: Lapse) -> Result:
     if run is None:
         return checks.no_run(command.run)
     if leases.deadline_ms(state, run) is None:
-        return Rejected(Reason.NOT_READY, f"no start deadline can end run {run.name}")
+        return Rejected(Reason.NOT_READY, f"no start deadline applies to run {run.name}")
     if not leases.past_deadline(state, run, now_ms=state.time_ms):
-        return Rejected(Reason.NOT_DUE, f"run {run.name} may still start")
+        return Rejected(Reason.NOT_DUE, f"the start deadline of run {run.name} has not passed")
     if run.covers_from_ms is not None and run.covers_to_ms is not None:
         rewrite_ranges(
             state,
@@ -236,7 +236,7 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
         return checks.fenced(run)
     if len(command.data) > CHECKPOINT_BYTES_MAX:
         return Rejected(
-            Reason.QUOTA_EXCEEDED, f"a checkpoint has at most {CHECKPOINT_BYTES_MAX} bytes"
+            Reason.QUOTA_EXCEEDED, f"the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
         )
     run = changed(run, checkpoint=command.data, revision=state.index)
     put_run(state, run)

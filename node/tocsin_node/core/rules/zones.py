@@ -70,7 +70,9 @@ def refusal(state: State, spec: JobSpec) -> Rejected | None:
     for schedule in spec.schedules if state.zones else ():
         key = zone_of(schedule)
         if key is not None and state.zones.get(key, "") != schedule.rules:
-            return Rejected(Reason.STALE_PLAN, f"the rules of {key} changed meanwhile")
+            return Rejected(
+                Reason.STALE_PLAN, f"the rules of time zone {key} were changed concurrently"
+            )
     return None
 
 
@@ -81,7 +83,9 @@ def calendar_refusal(state: State, spec: CalendarSpec) -> Rejected | None:
         return _busy(busy.id, busy.done, busy.total)
     key = zone_of_calendar(spec) if state.zones else None
     if key is not None and state.zones.get(key, "") != spec.rules:
-        return Rejected(Reason.STALE_PLAN, f"the rules of {key} changed meanwhile")
+        return Rejected(
+            Reason.STALE_PLAN, f"the rules of time zone {key} were changed concurrently"
+        )
     return None
 
 
@@ -93,7 +97,10 @@ def set_zones(state: State, command: SetZones) -> Result:
             continue
         if rules.key not in state.zones:
             if len(state.zones) >= ZONES_MAX:
-                return Rejected(Reason.QUOTA_EXCEEDED, f"the cluster has {ZONES_MAX} time zones")
+                return Rejected(
+                    Reason.QUOTA_EXCEEDED,
+                    f"the cluster has reached its limit of {ZONES_MAX} time zones",
+                )
             state.zones[rules.key] = rules.release
         state.put_zone_rules(rules)
     return Applied()
@@ -105,15 +112,15 @@ def begin_tzdata(state: State, command: BeginTzdata) -> Result:
     if state.tzdata == release:
         return Applied(bulk.latest(state, WideKind.TZDATA, release), repeated=True)
     if state.tzdata != command.before:
-        return Rejected(Reason.STALE_PLAN, f"the cluster plans with {state.tzdata} by now")
+        return Rejected(Reason.STALE_PLAN, f"the cluster already uses tzdata {state.tzdata}")
     replanning = (one for one in state.wide_active.values() if one.kind is not WideKind.BACKFILL)
     if (busy := next(replanning, None)) is not None:
         return _busy(busy.id, busy.done, busy.total)
     if state.index in state.wide:
         # Its id would be that of another change that began in this very entry.
-        return Rejected(Reason.STALE_PLAN, "another wide change began in the same entry")
+        return Rejected(Reason.STALE_PLAN, "another wide change started in the same log entry")
     if any((key, release) not in state.zone_rules for key in command.zones):
-        return Rejected(Reason.STALE_PLAN, f"not all rules of {release} are kept")
+        return Rejected(Reason.STALE_PLAN, f"some rules of tzdata {release} are not stored yet")
     state.tzdata = release
     for key in command.zones:
         state.zones[key] = release
@@ -157,6 +164,6 @@ def _forget(state: State, key: str) -> None:
 def _busy(id_: int, done: int, total: int) -> Rejected:
     return Rejected(
         Reason.WIDE_CHANGE_IN_PROGRESS,
-        f"another wide change has reached {done} of {total} jobs; try again when it is over",
+        f"another wide change has updated {done} of {total} jobs; retry when it finishes",
         {"change": str(id_)},
     )
