@@ -155,6 +155,9 @@ def explain(
             text = f"{name} was created at {_utc(job.create_time_ms)}, after the requested time"
         return Story(time_ms, None, None, "", (Step("none", text, job.uid),))
     if time_ms > job.mark_time_ms:
+        if (failure := state.alerts.unplannable.get(name)) is not None:
+            step = Step("wait", failure.message, time_ms=failure.time_ms)
+            return Story(time_ms, None, None, "", (step,))
         return _to_come(job, state.calendars_of(job.spec), time_ms, now_ms)
     span = span_of(book, time_ms)
     assert span is not None, f"{name}: no version governs {time_ms}, between its floor and its mark"
