@@ -58,7 +58,9 @@ def plan(
     if at is None:
         at = backup.restored_index(found, floor=floor, unix_s=HostClock().wall_ms() // 1_000)
     elif at < max(found.at, floor):
-        raise ValueError(f"the log cannot start at {at}: {max(found.at, floor)} was used before")
+        raise ValueError(
+            f"the log cannot start at {at}: it must be at least {max(found.at, floor)}"
+        )
     store = SnapshotStore(file.parent, cluster_id=config.cluster_id)
     held = (run.name for run in held_runs(store.read(found)))
     return Plan(

@@ -98,7 +98,7 @@ NEEDS = {
         "tests.properties.test_memory:test_memory_is_bounded_at_constant_load",
         "tests.raft.test_snapshot:test_what_a_crash_left_unfinished_is_removed",
         "tests.raft.test_snapshot:test_a_write_that_fails_leaves_nothing",
-        "tests.raft.test_backup:test_a_restore_that_fails_leaves_no_folder_behind",
+        "tests.raft.storage.test_backup:test_a_restore_that_fails_leaves_no_folder_behind",
     ),
     "everything starts at the top of the hour": (
         "tests.schedule.test_needs:"

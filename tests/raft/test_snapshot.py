@@ -7,6 +7,7 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -44,8 +45,8 @@ def test_what_was_written_is_read_back(tmp_path):
     again = files.write(Base(901, 3), CHUNKS)
     assert (again.digest, again.base) == (newer.digest, Base(901, 3))
     assert again.digest != files.write(Base(902, 3), [b"first" * 20 + CHUNKS[2]]).digest
-    files.forget([older])
-    assert store(tmp_path).load() == [older]
+    files.forget([again, older])
+    assert [kept.at for kept in store(tmp_path).load()] == [902, 901, 70]
 
 
 def test_a_name_is_given_after_the_content_is_durable(tmp_path):
@@ -136,10 +137,12 @@ async def write_past_snapshot(member: Any, at: int, numbers: range, size: int = 
     """
     await write(member, numbers, size)
     number = numbers.stop
-    async with asyncio.timeout(DEADLINE_S):
-        while not (snapshots(member) and snapshots(member)[-1] > at):
-            await write(member, range(number, number + 1), size)
-            number += 1
+    # These writes keep the process busy, which would pause the snapshot for up to 30 seconds.
+    with mock.patch.object(_snapshots, "LONG_RESTS_MAX", 0):
+        async with asyncio.timeout(DEADLINE_S):
+            while not (snapshots(member) and snapshots(member)[-1] > at):
+                await write(member, range(number, number + 1), size)
+                number += 1
     return number
 
 
@@ -148,7 +151,7 @@ def snapshots(member: Any) -> list[int]:
 
 
 def segments(cluster: Any, node_id: str) -> list[str]:
-    return sorted(path.name for path in (cluster.folder / node_id / "journal").iterdir())
+    return sorted(path.name for path in (cluster.folder / node_id / "journal").glob("*.seg"))
 
 
 async def test_a_restart_reads_the_snapshot_and_replays_what_follows(new_cluster):

@@ -1,4 +1,4 @@
-"""How a leader gives its leadership to another node: when it is asked to, and when it is unfit.
+"""How a leader gives its leadership away: on request, when it is unfit, or when its disk is slow.
 
 Proposals wait while it goes on, so it begins only when it can soon be over. Refuses to hand over to
 a node that is not fit, has no vote, or lacks an entry.
@@ -14,6 +14,7 @@ from typing import Protocol
 from tocsin_node.raft._clock import Fitness
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._proposals import Proposals
+from tocsin_node.raft._slow_disk import SlowDiskDetector
 from tocsin_node.raft.errors import NotLeader, RaftError, TransferFailed, TransferReason
 from tocsin_node.raft.members import PeerNode
 
@@ -23,6 +24,15 @@ HANDOVER_TIMEOUT_S = 1.0
 HANDOVER_RETRY_S = 5.0
 # Entries that a successor may still lack when a hand-over begins, which holds up proposals.
 HEIR_LACKS_MAX = 1_000
+SLOW_WARNING_PERIOD_S = 60.0
+
+_OBSTACLES = {
+    TransferReason.NO_TARGET: "no other node is reachable, up to date and fit to lead",
+    TransferReason.TARGET_NOT_REACHABLE: "the node is not reachable",
+    TransferReason.TARGET_NOT_CAUGHT_UP: "the node has not caught up",
+    TransferReason.TARGET_NOT_FIT: "the node is not fit to lead",
+    TransferReason.NOT_TAKEN_OVER: "the node did not take over in time",
+}
 
 logger = logging.getLogger(__name__)
 
@@ -73,6 +83,8 @@ class Handover:
         self._resume = resume
         self._leaving: asyncio.Task[None] | None = None
         self._stays_unfit: tuple[str, ...] = ()
+        self._slow_disk = SlowDiskDetector(core.rules.peers_ahead)
+        self._next_slow_warning_s = 0.0
         self.under_way = False  # no batch of proposals is closed meanwhile
 
     def close(self) -> None:
@@ -88,7 +100,7 @@ class Handover:
         if not self._core.members.peers:
             raise TransferFailed(TransferReason.NO_TARGET, "there is no other node")
         if self.under_way:
-            raise TransferFailed(TransferReason.IN_PROGRESS, "another transfer has not ended")
+            raise TransferFailed(TransferReason.IN_PROGRESS, "another transfer is in progress")
         self.under_way = True
         try:
             return await self._hand_over(target, asyncio.get_running_loop().time() + timeout)
@@ -119,7 +131,7 @@ class Handover:
                     await self._turn()
         except TimeoutError:
             raise TransferFailed(
-                blocked, f"transfer to {target or 'any node'}: {blocked}"
+                blocked, f"cannot transfer to {target or 'any node'}: {_OBSTACLES[blocked]}"
             ) from None
         leader_id = member.leader_id
         if leader_id is None or target not in (None, leader_id):
@@ -156,13 +168,42 @@ class Handover:
         if fitness.fit:
             self._stays_unfit = ()
         elif any(map(self._is_heir, self._core.members.peers)):
-            leave = self._leave_to_another(fitness.reasons)
+            leave = self._leave_to_another(fitness.reasons, None, HANDOVER_TIMEOUT_S)
             self._leaving = asyncio.get_running_loop().create_task(leave)
         elif fitness.reasons != self._stays_unfit:
             self._stays_unfit = fitness.reasons
             logger.error(
-                "%s should not lead (%s), but no other node is fit, so it stays",
+                "%s should not lead (%s), but no other node is fit, so it stays leader",
                 self._member.node_id, ", ".join(fitness.reasons),
+            )  # fmt: skip
+
+    def check_disk_speed(self, durable_index: int) -> None:
+        """Hands over if this leader's disk stays slow and a majority without it is faster.
+
+        With fewer fast nodes, the election and every commit would still wait for a slow disk.
+        """
+        member, now_s = self._member, self._core.now()
+        if not member.is_serving or self._leaving is not None:
+            self._slow_disk.reset()
+            return
+        slow = self._slow_disk.observe(
+            now_s, last_index=member.last_index, durable_index=durable_index
+        )
+        if slow is None:
+            return
+        reason = f"its disk takes {slow.sync_s:.1f} s per sync"
+        faster = [node for node in self._core.members.peers if node.id in slow.faster]
+        target = next(filter(self._is_heir, faster), None)
+        if target is not None and len(faster) >= self._core.members.quorum:
+            # The entry in flight, the new term, the vote and its watermark each take a sync.
+            timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
+            leave = self._leave_to_another([reason], target.id, timeout)
+            self._leaving = asyncio.get_running_loop().create_task(leave)
+        elif now_s >= self._next_slow_warning_s:
+            self._next_slow_warning_s = now_s + SLOW_WARNING_PERIOD_S
+            logger.warning(
+                "%s remains leader although %s: no majority of faster nodes can take over",
+                member.node_id, reason,
             )  # fmt: skip
 
     def _is_heir(self, node: PeerNode) -> bool:
@@ -179,14 +220,18 @@ class Handover:
         told = core.clocks.of(node)
         return told is not None and told.fit and not core.is_doubted(node)
 
-    async def _leave_to_another(self, reasons: Sequence[str]) -> None:
+    async def _leave_to_another(
+        self, reasons: Sequence[str], target: str | None, timeout: float
+    ) -> None:
         node_id, why = self._member.node_id, ", ".join(reasons)
         try:
-            heir = await self.transfer(None, HANDOVER_TIMEOUT_S)
-            logger.warning("%s gave its leadership to %s: %s", node_id, heir, why)
+            heir = await self.transfer(target, timeout)
+            logger.warning("%s transferred leadership to %s: %s", node_id, heir, why)
         except RaftError as error:
             # It stays, does what the reserve is for, and tries again after a pause.
-            logger.warning("%s should not lead (%s) and still does: %s", node_id, why, error)
+            logger.warning(
+                "%s should not lead (%s), but the transfer failed: %s", node_id, why, error
+            )
             await asyncio.sleep(HANDOVER_RETRY_S)
         finally:
             self._leaving = None

@@ -95,6 +95,15 @@ class MessageRules:
         """Drops what has waited of a peer whose disk was lost: it does not hold that any more."""
         self._parked.pop(node, None)
 
+    def peers_ahead(self, index: int) -> list[str]:
+        """Ids of the peers that have acknowledged an entry which is not durable here yet."""
+        term = self._core.current_term()
+        return [
+            node.id
+            for node, (ack, _) in self._parked.items()
+            if ack["term"] == term and ack["next_node_idx"] > index
+        ]
+
     def _is_durable(self, ack: Message) -> bool:
         return bool(ack["next_node_idx"] - 1 <= self._journal.durable_index)
 

@@ -37,6 +37,7 @@ from tocsin_node.raft.errors import (
     DataDirInUse,
     DiskFull,
     EngineStopped,
+    FileDamaged,
     JournalDamaged,
     JournalFailed,
     LogConflict,
@@ -316,8 +317,10 @@ class Engine:
                 resume=self._kick,
             )
             self._transport.start()
-        except BaseException:
+        except BaseException as error:
             self._close()
+            if isinstance(error, FileDamaged):
+                error.add_recovery_advice(self._id)
             raise
         self._running = True
         self._loop.add_reader(self._syncer.fileno(), self._on_synced)
@@ -671,12 +674,8 @@ class Engine:
         # what is queued for that term, before anything of it enters the log.
         if self._announced_term is None or not self._running:
             self._check_serving()
-        if self._disk_care is not None and self._disk_care.low:
-            if self._disk_care.full:
-                raise DiskFull(f"the disk of {self._id} is full")
-            if not reserved:
-                least = self._options.disk_margin_bytes
-                raise DiskFull(f"less than {least} bytes are free on the disk of {self._id}")
+        if self._disk_care is not None:
+            self._disk_care.check_space(reserved=reserved)
         term = self._announced_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
@@ -699,6 +698,8 @@ class Engine:
             self._say_catching_up()
         if self._core is not None and self._core.clocks is not None:
             self._core.clocks.tick()
+        if self._handover is not None and self._journal is not None:
+            self._handover.check_disk_speed(self._journal.durable_index)
         if self._snapshots is not None and self._core is not None:
             self._snapshots.prune_transfers(self._core.needs_snapshot)
         self._pass()

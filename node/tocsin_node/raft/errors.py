@@ -10,8 +10,9 @@ RaftError
   TransferFailed       leadership was not handed over, or not to the node that was named
   StartRefused         the node must not start
     AddressInUse  AddressRefused  DataDirInUse  WrongDataDir  UnsupportedCore  TlsRefused
-  JournalDamaged       the journal on disk is not what was written (also refuses the start)
-  SnapshotDamaged      so is a snapshot, and there is no older one that the journal reaches back to
+    FileDamaged
+      JournalDamaged   the journal on disk is not what was written
+      SnapshotDamaged  nor is a snapshot, and the journal does not reach back to an older one
   JournalFailed        a write or sync failed: the node stops, nothing is acknowledged after it
     JournalFull        no room: nothing was written, and it may be tried again
   LogConflict          a leader asked to remove committed entries: the node stops
@@ -122,7 +123,23 @@ class UnsupportedCore(StartRefused):
     """Another PySyncObj version than the one whose private parts were read."""
 
 
-class JournalDamaged(StartRefused):
+def recovery_advice(node_id: str) -> str:
+    """What an operator should do about a node whose data is damaged."""
+    return (
+        f"to recover, move the data folder away and run: tocsin node --node {node_id} --rejoin"
+        " (a single-node cluster needs a backup and tocsin restore)"
+    )
+
+
+class FileDamaged(StartRefused):
+    """A journal or snapshot file is damaged."""
+
+    def add_recovery_advice(self, node_id: str) -> None:
+        """For damage that stops a node, unlike a bad backup or a snapshot with a fallback."""
+        self.args = (f"{self}; {recovery_advice(node_id)}",)
+
+
+class JournalDamaged(FileDamaged):
     """A journal file holds something that was never written.
 
     Attributes:
@@ -135,7 +152,7 @@ class JournalDamaged(StartRefused):
         self.offset = offset
 
 
-class SnapshotDamaged(StartRefused):
+class SnapshotDamaged(FileDamaged):
     """A snapshot file holds something that was never written.
 
     Attributes:

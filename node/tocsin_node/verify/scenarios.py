@@ -458,7 +458,9 @@ async def damaged_files(drill: Drill) -> None:
         said = drill.cluster.tail(node_id, 50)
         if tear:
             drill.expect(not refused, f"{node_id} goes on without what was never whole")
-            drill.expect("removing a torn tail" in said, f"{node_id} says that it took it off")
+            drill.expect(
+                "discarding an incomplete write" in said, f"{node_id} says that it took it off"
+            )
         else:
             drill.expect(refused, f"{node_id} noticed the flipped bit")
             drill.expect(file.name in said, f"{node_id} named the damaged file")
@@ -477,7 +479,9 @@ def _tear(file: Path) -> str:
     journal = Journal.open(file.parent, segment_bytes=file.stat().st_size)
     used = len(file.read_bytes().rstrip(b"\0"))
     journal.add(b"x" * TORN_BYTES, journal.last_index + 1, journal.getCurrentTerm())
+    before = journal.watermark.value
     journal.sync()
+    journal.watermark.write(before)  # An interrupted sync does not advance it.
     journal.close()
     with file.open("r+b") as opened:
         opened.seek(used + TORN_BYTES // 2)

@@ -17,7 +17,7 @@ from pathlib import Path
 from tocsin_node.raft.errors import WrongDataDir
 from tocsin_node.raft.storage.datadir import DataDir, sync_folder
 from tocsin_node.raft.storage.disk import DISK, Disk
-from tocsin_node.raft.storage.journal import Base
+from tocsin_node.raft.storage.journal import Base, Journal
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
 # Entries per second that a cluster is taken to have made at most, on average since 1970.
@@ -75,7 +75,7 @@ def restore(
     """
     found = inspect(backup, cluster_id=cluster_id, disk=disk)
     if at < found.at:
-        raise ValueError(f"the log cannot start at {at}: the backup is of entry {found.at}")
+        raise ValueError(f"the log cannot start at {at}: the backup ends at entry {found.at}")
     if data_dir.exists() and any(data_dir.iterdir()):
         raise WrongDataDir(f"data folder {data_dir} is not empty; restore into an empty one")
     making = data_dir.with_name(data_dir.name + ".restoring")
@@ -93,6 +93,9 @@ def restore(
         target = SnapshotStore(folder.snapshots_path, cluster_id=cluster_id, disk=disk)
         target.load()
         made = target.write(Base(at, found.term), source.read(found))
+        # With a journal that starts at the snapshot, losing the snapshot does not go unnoticed.
+        # The node extends the segment to its configured size.
+        Journal.open(folder.journal_path, segment_bytes=4096, disk=disk, snapshot=made.base).close()
         making.rename(data_dir)
         sync_folder(data_dir.parent)
         return replace(made, path=data_dir / made.path.relative_to(making))

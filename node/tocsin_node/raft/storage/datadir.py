@@ -13,12 +13,13 @@ import json
 import logging
 import os
 import secrets
+import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tocsin_node.raft.errors import DataDirInUse, WrongDataDir
+from tocsin_node.raft.errors import DataDirInUse, WrongDataDir, recovery_advice
 from tocsin_node.raft.storage.journal import is_untouched
 
 LOCK_NAME = "LOCK"
@@ -59,7 +60,7 @@ class DataDir:
         self.incarnation = incarnation
         self._identity = identity
         self._lock_fd = lock_fd
-        self._peers = _read_peers(path / PEERS_NAME)
+        self._peers = _read_peers(path / PEERS_NAME, identity["node_id"])
 
     @property
     def cluster_incarnation(self) -> str:
@@ -135,9 +136,8 @@ class DataDir:
             )
             if rejoin and not identity["rejoining"]:
                 raise WrongDataDir(
-                    f"data folder {path} is not empty: start the node without --rejoin; or if what"
-                    " it held is lost, move the folder away first, and then start the node with"
-                    " --rejoin"
+                    f"data folder {path} is not empty: start the node without --rejoin; or, if its"
+                    " data is damaged or outdated, move the folder away first and then use --rejoin"
                 )
             return cls(path, lock_fd, incarnation, identity)
         except BaseException:
@@ -158,7 +158,7 @@ class DataDir:
         kept = {
             id_: [peer.folder, peer.starts, peer.start] for id_, peer in sorted(self._peers.items())
         }
-        write_durably(self.path / PEERS_NAME, json.dumps(kept).encode() + b"\n")
+        _write_json(self.path / PEERS_NAME, kept)
 
     def adopt_cluster(self, incarnation: str) -> None:
         """Keeps what the cluster is, for a folder that was made while it ran. Raises OSError."""
@@ -175,7 +175,7 @@ class DataDir:
 
     def _keep(self, **changes: Any) -> None:
         identity = self._identity | changes
-        _write_identity(self.path / IDENTITY_NAME, identity)
+        _write_json(self.path / IDENTITY_NAME, identity)
         self._identity = identity
 
     def release(self) -> None:
@@ -193,7 +193,7 @@ def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
     """
     file = path / IDENTITY_NAME
     try:
-        found = json.loads(file.read_bytes())
+        found = _read_json(file)
     except (OSError, ValueError):
         return  # It is empty, or _identify says what is wrong with it.
     if not isinstance(found, dict) or found.get("rejoining", False):
@@ -205,7 +205,7 @@ def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
     if lost or not is_untouched(journal) or (snapshots.is_dir() and any(snapshots.iterdir())):
         return
     try:
-        _write_identity(file, found | {"journal": False})
+        _write_json(file, found | {"journal": False})
         if journal.is_dir():
             for segment in journal.iterdir():
                 segment.unlink()
@@ -218,8 +218,7 @@ def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
     except OSError as error:
         raise WrongDataDir(f"data folder {path} cannot be emptied: {error.strerror}") from error
     logger.warning(
-        "data folder %s held only what an earlier start had made, without a vote or an entry: it"
-        " counts as empty",
+        "data folder %s has no votes or entries; it counts as empty",
         path,
     )
 
@@ -235,16 +234,16 @@ def _identify(
     }
     file = path / IDENTITY_NAME
     try:
-        found = json.loads(file.read_bytes())
+        found = _read_json(file)
     except FileNotFoundError:
         if (path / JOURNAL_NAME).exists():
             raise WrongDataDir(
-                f"data folder {path} has a journal but no {IDENTITY_NAME}: whose it is cannot be"
-                " told; restore the file or use an empty folder"
+                f"data folder {path} has a journal but no {IDENTITY_NAME};"
+                f" {recovery_advice(node_id)}"
             ) from None
         found = wanted | made
     except (OSError, ValueError) as error:
-        raise WrongDataDir(f"{file} cannot be read: {error}") from error
+        raise _unreadable(file, error, node_id) from error
     if not isinstance(found, dict) or {key: found.get(key) for key in wanted} != wanted:
         owner = "another format"
         if isinstance(found, dict) and found.get("format") == IDENTITY_FORMAT:
@@ -258,41 +257,65 @@ def _identify(
         # Both lists have majorities that share no node: one elects a leader without what the other
         # has acknowledged.
         raise WrongDataDir(
-            f"data folder {path} is of a cluster of the nodes {', '.join(known)}, and the"
-            f" configuration has {', '.join(members)}: go back to the former list, or take a backup"
-            " with it and make the folders of the new one with: tocsin restore"
+            f"data folder {path} belongs to a cluster of the nodes {', '.join(known)}, but the"
+            f" configuration has {', '.join(members)}: restore the previous list; to change it,"
+            " take a backup and create new data folders with: tocsin restore"
         )
     if found.get("journal", False) and not any((path / JOURNAL_NAME).glob("*.seg")):
         raise WrongDataDir(
-            f"data folder {path} has lost its journal, and with it what the node acknowledged: give"
-            " it back, or if it is lost, move the folder away and start the node on an empty one"
-            f" with: tocsin node --node {node_id} --rejoin"
+            f"data folder {path} has lost its journal: {path / JOURNAL_NAME} has no segments;"
+            f" {recovery_advice(node_id)}"
         )
     incarnation = _next_start(file, found)
     kept: dict[str, Any] = {"rejoining": False} | found | {"members": known}
     kept |= {"folder": incarnation.folder, "starts": incarnation.starts}
     try:
-        _write_identity(file, kept)
+        _write_json(file, kept)
     except OSError as error:
         raise WrongDataDir(f"{file} cannot be written: {error.strerror}") from error
     return incarnation, kept
 
 
-def _write_identity(file: Path, identity: dict[str, Any]) -> None:
-    write_durably(file, json.dumps(identity, sort_keys=True).encode() + b"\n")
+def _write_json(file: Path, value: dict[str, Any]) -> None:
+    line = json.dumps(value, sort_keys=True).encode()
+    write_durably(file, b"%b\n%b\n" % (line, _checksum(line)))
+
+
+def _read_json(file: Path) -> Any:
+    """Parses a file, verifying its checksum if it has one. Raises OSError or ValueError."""
+    data = file.read_bytes()
+    line, _, found = data.rstrip(b"\n").rpartition(b"\n")
+    expected = _checksum(line)
+    if found.isspace() and len(found) == len(expected) and found != expected:
+        raise ValueError("it does not match its checksum")
+    return json.loads(data)
+
+
+def _checksum(line: bytes) -> bytes:
+    """The CRC-32 in binary, with a space for 0 and a tab for 1.
+
+    Older releases copy unknown keys when they rewrite a file, which would leave a wrong checksum
+    after a downgrade. They ignore trailing whitespace and drop it.
+    """
+    return f"{zlib.crc32(line):032b}".replace("0", " ").replace("1", "\t").encode()
+
+
+def _unreadable(file: Path, error: Exception, node_id: str) -> WrongDataDir:
+    advice = "" if isinstance(error, OSError) else f"; {recovery_advice(node_id)}"
+    return WrongDataDir(f"{file} cannot be read: {error}{advice}")
 
 
 def _next_start(file: Path, found: dict[str, Any]) -> Incarnation:
     # A folder from before folders were named gets its name now.
     folder, starts = found.get("folder", secrets.token_hex(16)), found.get("starts", 0)
     if not isinstance(folder, str) or not isinstance(starts, int):
-        raise WrongDataDir(f"{file} cannot be read: its folder or starts is no such thing")
+        raise WrongDataDir(f"{file} cannot be read: 'folder' or 'starts' has the wrong type")
     return Incarnation(folder, starts + 1, secrets.token_hex(16))
 
 
-def _read_peers(file: Path) -> dict[str, Incarnation]:
+def _read_peers(file: Path, node_id: str) -> dict[str, Incarnation]:
     try:
-        found = json.loads(file.read_bytes())
+        found = _read_json(file)
         return {
             str(id_): Incarnation(str(folder), int(starts), str(start))
             for id_, (folder, starts, start) in found.items()
@@ -300,7 +323,7 @@ def _read_peers(file: Path) -> dict[str, Incarnation]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError, AttributeError) as error:
-        raise WrongDataDir(f"{file} cannot be read: {error}") from error
+        raise _unreadable(file, error, node_id) from error
 
 
 def write_durably(file: Path, content: bytes) -> None:

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from tocsin_node.raft.errors import DiskFull
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.reserve import DiskReserve
 
@@ -44,27 +45,33 @@ class DiskCare:
         self._loop = asyncio.get_running_loop()  # to ask for it is a system call each time
         self._blocked_since: float | None = None
         self._flush_tried = 0.0
-        self._filer: ThreadPoolExecutor | None = None
+        self._filer = ThreadPoolExecutor(1, thread_name_prefix=f"segment-{node_id}")
+        self._syncing_watermark: asyncio.Future[None] | None = None
         self.making_spare = False
-
-    @property
-    def full(self) -> bool:
-        """Whether there is no room for what is to be written."""
-        return self._journal.blocked
 
     @property
     def low(self) -> bool:
         """Whether the disk is down to its reserve."""
         return self._journal.blocked or self._reserve.low
 
+    def check_space(self, *, reserved: bool) -> None:
+        """Raises DiskFull unless a proposal may be written; `reserved` ones may use the reserve."""
+        if self._journal.blocked:
+            raise DiskFull(f"the disk of node {self._id} is full; {self._reserve.describe()}")
+        if self._reserve.low and not reserved:
+            raise DiskFull(f"node {self._id} is low on disk space; {self._reserve.describe()}")
+
     def check(self) -> None:
         """To be called now and then."""
+        syncing = self._syncing_watermark
+        if self._journal.watermark.dirty and (syncing is None or syncing.done()):
+            self._syncing_watermark = self._loop.run_in_executor(self._filer, self._sync_watermark)
         if self._journal.blocked:
             return  # There is no room, whatever the file system says of others.
         try:
             self._reserve.check()
         except OSError as error:
-            logger.error("%s: the disk's reserve cannot be kept: %s", self._id, error)
+            logger.error("%s: cannot allocate raft.disk_reserve: %s", self._id, error)
         self._make_spare()
 
     def flush(self) -> None:
@@ -83,11 +90,17 @@ class DiskCare:
         self._make_spare()
         if self._blocked_since is not None:
             self._blocked_since = None
-            logger.warning("%s: the journal has room again", self._id)
+            logger.warning("%s: disk space is available; journal writes resume", self._id)
 
     def close(self) -> None:
-        if self._filer is not None:
-            self._filer.shutdown()
+        self._filer.shutdown()
+        self._sync_watermark()
+
+    def _sync_watermark(self) -> None:
+        try:
+            self._journal.watermark.sync()
+        except OSError as error:
+            logger.error("%s: cannot sync the journal's watermark: %s", self._id, error)
 
     def _on_blocked(self, now: float) -> None:
         if self._blocked_since is not None:
@@ -98,7 +111,7 @@ class DiskCare:
         try:
             self._reserve.release()
         except OSError as error:
-            logger.error("%s: the disk's reserve cannot be given up: %s", self._id, error)
+            logger.error("%s: cannot release raft.disk_reserve: %s", self._id, error)
         self._flush_tried = 0.0  # The reserve may have been enough.
         self._kick()
 
@@ -107,8 +120,6 @@ class DiskCare:
         if self.making_spare or not self._journal.wants_spare or self.low:
             return
         self.making_spare = True
-        if self._filer is None:
-            self._filer = ThreadPoolExecutor(1, thread_name_prefix=f"segment-{self._id}")
         made = self._loop.run_in_executor(self._filer, self._journal.make_spare)
         made.add_done_callback(self._spare_made)
 
@@ -120,4 +131,4 @@ class DiskCare:
         if error is None:
             self._journal.give_spare(made.result())
         else:  # It is made when it is needed, if there is room by then.
-            logger.warning("%s: the next segment could not be made yet: %s", self._id, error)
+            logger.warning("%s: cannot preallocate the next journal segment: %s", self._id, error)

@@ -12,7 +12,8 @@ damage (a named error):
 - the log ends where only zeros follow to the end of the file;
 - a record is torn if the file ends inside it, or if a whole 512-byte sector of it is still zero,
   and no flagged record follows; only the last segment may end so;
-- everything else that does not check is damage.
+- everything else that does not check is damage, and so is a log that ends before its watermark
+  (watermark.py).
 
 Every segment starts with its own number, a random seed for its checksums (so that user bytes cannot
 imitate a record), where the log stood (last index and term, bytes used in the segment before), and
@@ -40,6 +41,7 @@ from typing import NamedTuple, SupportsIndex, overload
 from tocsin_node.raft.errors import JournalDamaged, JournalFailed, JournalFull
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.syncer import Syncer
+from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 FORMAT_VERSION = 2
@@ -72,6 +74,7 @@ _TYPE_ENTRY = 3  # index, term; payload: the entry's bytes
 _TYPE_TRUNCATE = 4  # index: first entry removed
 
 _UNKNOWN_TERM = 2**64 - 1
+_CUT_SHORT = "the file ends inside a record"
 
 logger = logging.getLogger(__name__)
 
@@ -123,6 +126,8 @@ class Journal:
         self._segment_bytes = segment_bytes
         self._disk = disk
         self._syncer = syncer
+        self.watermark = WatermarkFile(folder, disk)
+        self._syncing_watermark = False
         self._entries: list[LogEntry] = []
         self._term = 0
         self._vote: str | None = None
@@ -262,9 +267,7 @@ class Journal:
         except JournalFailed:
             self._failed = True
             raise
-        if done:
-            self._finish_in_flight()
-        return done
+        return done and self._finish_in_flight(self._syncer)
 
     def sync(self) -> None:
         """Makes every change so far durable before it returns.
@@ -275,22 +278,21 @@ class Journal:
                 disk.
         """
         if self._failed:
-            raise JournalFailed("the journal has failed before")
-        if self._in_flight is not None and self._syncer is not None:
+            raise JournalFailed("the journal is unusable after an earlier failure")
+        while self._in_flight is not None and self._syncer is not None:
             try:
                 self._syncer.wait()
             except JournalFailed:
                 self._failed = True
                 raise
-            self._finish_in_flight()
+            self._finish_in_flight(self._syncer)
         if not self._unsynced:
             return
         self._write_group()
         try:
             self._sync_file()
         except OSError as error:
-            self._failed = True
-            raise JournalFailed(f"journal {self._folder}: {error}") from error
+            raise self._fail(error) from error
         self._durable_seq = self._seq
         self._durable_index = self.last_index
 
@@ -347,8 +349,7 @@ class Journal:
             self._start_segment(replaced=True)
             self._sync_file()
         except OSError as error:
-            self._failed = True
-            raise JournalFailed(f"journal {self._folder}: {error}") from error
+            raise self._fail(error) from error
         self._durable_index = base.at
         useless = self._segments[:-1]
         del self._segments[:-1]
@@ -360,6 +361,7 @@ class Journal:
             if fd >= 0:
                 self._disk.close(fd)
         self._fd = self._spare = -1
+        self.watermark.close()
         self._failed = True
 
     # What PySyncObj calls.
@@ -412,6 +414,11 @@ class Journal:
             self.sync()
         except JournalFull:
             self._write_term_alone()
+        if votedForNodeId is not None:
+            try:
+                self.watermark.sync()
+            except OSError as error:
+                raise self._fail(error) from error
 
     def getCurrentTerm(self) -> int:  # noqa: N802
         return self._term
@@ -441,7 +448,7 @@ class Journal:
     def _write_group(self) -> None:
         """Writes what has gathered. Only called when everything written before is durable."""
         if self._failed or self._fd < 0:
-            raise JournalFailed("the journal is closed or has failed before")
+            raise JournalFailed("the journal is closed, or unusable after an earlier failure")
         data = self._encode(self._unsynced)
         try:
             end = self._size + len(data) + self._term_room
@@ -452,17 +459,17 @@ class Journal:
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 if not self._blocked:
-                    logger.error("journal %s: there is no room for more", self._folder)
+                    logger.error(
+                        "journal %s: the disk is full; writes wait for free space", self._folder
+                    )
                 self._blocked = True
                 raise JournalFull(f"journal {self._folder}: {error.strerror}") from error
-            self._failed = True
-            raise JournalFailed(f"journal {self._folder}: {error}") from error
+            raise self._fail(error) from error
         try:
             self._write(data)
         except OSError as error:
             # Allocated room is written without asking for more, so nobody knows what this left.
-            self._failed = True
-            raise JournalFailed(f"journal {self._folder}: {error}") from error
+            raise self._fail(error) from error
         self._blocked = False
         self._unsynced.clear()
         self._written = Base(self.last_index, self._entries[-1][2])
@@ -473,12 +480,11 @@ class Journal:
         data = self._encode([term])
         try:
             if self._size + len(data) > self._allocated:
-                raise OSError(errno.ENOSPC, "no room is left for a vote")
+                raise OSError(errno.ENOSPC, "no space left to record a vote")
             self._write(data)
             self._sync_file()
         except OSError as error:
-            self._failed = True
-            raise JournalFailed(f"journal {self._folder}: {error}") from error
+            raise self._fail(error) from error
         if not self._unsynced:
             self._durable_seq = self._seq
 
@@ -524,11 +530,41 @@ class Journal:
         if not self._name_durable:
             self._disk.sync_folder(self._folder)
             self._name_durable = True
+        if self._advance_watermark():
+            self.watermark.sync()
 
-    def _finish_in_flight(self) -> None:
-        assert self._in_flight is not None, "an answer of the syncer that nobody asked for"
+    def _advance_watermark(self) -> bool:
+        """Records that everything written is synced; returns whether the segment is a new one."""
+        number, _, allocated = self.watermark.value
+        is_new = number != self._segments[-1].number
+        if is_new or self.watermark.fd < 0:
+            # Not `_allocated`: some file systems cannot allocate in advance.
+            allocated = self._disk.size(self._fd)
+        self.watermark.write(Watermark(self._segments[-1].number, self._size, allocated))
+        return is_new
+
+    def _finish_in_flight(self, syncer: Syncer) -> bool:
+        """Handles a completed sync; returns False if the group has to wait for another one."""
+        assert self._in_flight is not None, "the syncer answered without a request"
+        try:
+            if self._syncing_watermark:
+                self._syncing_watermark = False
+                syncer.attach(self._fd, self._folder)
+            elif self._advance_watermark():
+                # Nothing in a new segment is acknowledged until its loss would be noticed.
+                self._syncing_watermark = True
+                syncer.attach(self.watermark.fd, self._folder)
+                syncer.request()
+                return False
+        except (OSError, JournalFailed) as error:
+            raise self._fail(error) from error
         self._durable_seq, self._durable_index = self._in_flight
         self._in_flight = None
+        return True
+
+    def _fail(self, error: Exception) -> JournalFailed:
+        self._failed = True
+        return JournalFailed(f"journal {self._folder}: {error}")
 
     def _start_segment(self, *, replaced: bool) -> None:
         """Goes on in a new file. Its head becomes durable with the group that follows."""
@@ -565,6 +601,8 @@ class Journal:
         if SPARE_NAME in found:
             self._disk.remove(self._folder / SPARE_NAME)
         names = [name for name in found if name.endswith(".seg")]
+        self.watermark.load()
+        self._check_last_segment(names)
         for name in names:
             self._load_segment(self._folder / name, last=name == names[-1])
         if not self._entries:
@@ -577,13 +615,17 @@ class Journal:
             self._term = max(self._term, self._entries[-1][2])
             self._start_segment(replaced=not self._segments)
             self._sync_file()
+        else:
+            self._advance_watermark()
+        if self.watermark.damaged:
+            logger.warning("%s was damaged and has been rebuilt", self.watermark.path)
         if snapshot is not None:
             self._snapshot_index = snapshot.at
             if self.term_at(snapshot.at) != snapshot.term:
                 # An install got as far as the snapshot; or entries that were never synced here were
                 # committed by others and applied, and a snapshot holds them.
                 logger.warning(
-                    "journal %s ends at entry %d and gives way to the snapshot at entry %d",
+                    "journal %s ends at entry %d; replacing it with the snapshot at entry %d",
                     self._folder, self.last_index, snapshot.at,
                 )  # fmt: skip
                 for path in self.replace(snapshot):
@@ -596,25 +638,48 @@ class Journal:
             self._snapshot_index = self.first_index
         self._durable_index = self.last_index
 
+    def _check_last_segment(self, names: list[str]) -> None:
+        expected = self.watermark.value.segment
+        if expected > (_segment_number(self._folder / names[-1]) if names else 0):
+            raise JournalDamaged(self._folder / _segment_name(expected), 0, "the file is missing")
+
     def _check_start(self, snapshot: Base | None) -> None:
-        """The oldest segment must begin where a snapshot ends, or where the log did."""
+        """A snapshot must cover everything before the first entry, unless the log starts there."""
         if not self._segments:
             return
         number, index = self._segments[0]
         path = self._folder / _segment_name(number)
-        if snapshot is None and number != 1:
+        # After an install or a restore, the log starts at a snapshot whatever segments remain.
+        index = max(index, self.first_index)
+        if snapshot is None and (number != 1 or self._entries[0][2] != 0):
+            entries = f"entries up to {index}"
+        elif snapshot is not None and snapshot.at < index:
+            entries = f"entries {snapshot.at + 1} to {index}"
+        else:
+            return
+        cause = "a snapshot file is missing or damaged"
+        if number != 1:
+            cause += f", or segments before {number} are missing"
+        raise JournalDamaged(path, 0, f"{entries} are in no segment and in no snapshot: {cause}")
+
+    def _check_end(self, path: Path, *, end: int, size: int, torn: str) -> None:
+        """Rejects a segment whose valid records end where no crash could have left them.
+
+        Args:
+            torn: why the bytes at `end` are not a record; empty if only zeros follow.
+        """
+        mark = self.watermark.value
+        if self.watermark.damaged and (torn or not end):
+            found = torn or "it has no records"
+            raise JournalDamaged(path, end, f"{found}, and {self.watermark.path} is damaged too")
+        if mark.segment != _segment_number(path):
+            return
+        if end < mark.synced_bytes:
+            found = torn or ("the file ends here" if end == size else "only zeros follow")
+            raise JournalDamaged(path, end, f"{found}, but {mark.synced_bytes} bytes were synced")
+        if torn == _CUT_SHORT and size < mark.allocated_bytes:
             raise JournalDamaged(
-                path,
-                0,
-                f"entries up to {index} are in no snapshot, and the"
-                f" segments before {number} are missing",
-            )
-        if snapshot is not None and snapshot.at < index:
-            raise JournalDamaged(
-                path,
-                0,
-                f"entries {snapshot.at + 1} to {index} are missing:"
-                " they are in no segment and in no snapshot",
+                path, end, f"the file was shortened from {mark.allocated_bytes} to {size} bytes"
             )
 
     def _load_segment(self, path: Path, *, last: bool) -> None:
@@ -626,7 +691,7 @@ class Journal:
         data = self._disk.read(path)
         offset = 0
         records = head_bytes = seed = 0
-        torn = False
+        torn = ""
         while offset < len(data):
             record = _read_record(data, offset, seed)
             if isinstance(record, str):
@@ -634,10 +699,10 @@ class Journal:
                     break
                 if not last or not _is_torn(data, offset, seed):
                     raise JournalDamaged(path, offset, record)
-                torn = True
+                torn = record
                 break
             if (record.type == _TYPE_SEGMENT) != (records == 0):
-                raise JournalDamaged(path, offset, "a segment record out of place")
+                raise JournalDamaged(path, offset, "the segment header is missing or misplaced")
             if record.type == _TYPE_SEGMENT:
                 head = _decode_head(path, number, record)
                 seed = head.seed
@@ -648,16 +713,21 @@ class Journal:
                 self._replay(path, offset, record)
             records += 1
             offset = record.end
+        self._check_end(path, end=offset, size=len(data), torn=torn)
         if records < 2:
             # The crash hit while the segment was made: nothing in it was ever acknowledged.
             if not last:
-                raise JournalDamaged(path, offset, "the segment ends before its term")
+                raise JournalDamaged(path, offset, "the segment header is incomplete")
+            if not self._segments and number != 1:
+                raise JournalDamaged(path, 0, f"it is empty, and segment {number - 1} is missing")
             return
         self._size = offset
         if not last:
             return
         if torn:
-            logger.warning("journal file %s: removing a torn tail at byte %d", path, offset)
+            logger.warning(
+                "journal file %s: discarding an incomplete write at byte %d", path, offset
+            )
         self._fd = self._disk.open(path)
         self._seed = seed
         self._head_bytes = head_bytes
@@ -751,7 +821,7 @@ def _segment_name(number: int) -> str:
 
 def _segment_number(path: Path) -> int:
     if not path.stem.isdigit():
-        raise JournalDamaged(path, 0, "not a segment's name")
+        raise JournalDamaged(path, 0, "the file name is not a segment number")
     return int(path.stem)
 
 
@@ -761,7 +831,7 @@ def _decode_head(path: Path, number: int, record: _Record) -> _Head:
         raise JournalDamaged(path, 0, f"format {version}; this program reads {FORMAT_VERSION}")
     _, found, seed, used, replaced, index, term = _SEGMENT.unpack(record.payload)
     if found != number:
-        raise JournalDamaged(path, 0, f"it says it is segment {found}")
+        raise JournalDamaged(path, 0, f"its header belongs to segment {found}")
     return _Head(found, seed, used, bool(replaced), Base(index, term))
 
 
@@ -778,12 +848,12 @@ def _read_record(data: bytes, offset: int, seed: int) -> _Record | str:
     """One record, or why the bytes at this offset are none."""
     body = offset + _HEADER.size
     if body > len(data):
-        return "the file ends inside a record's header"
+        return _CUT_SHORT
     crc, payload_crc, length, type_, flags, index, term, mark = _HEADER.unpack_from(data, offset)
     if crc != zlib.crc32(data[offset + 4 : body], seed) or mark != _MARK:
         return "a record's header does not match its checksum"
     if body + length > len(data):
-        return "the file ends inside a record"
+        return _CUT_SHORT
     payload = data[body : body + length]
     if payload_crc != zlib.crc32(payload, seed):
         return "a record's content does not match its checksum"

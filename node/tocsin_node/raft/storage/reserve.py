@@ -1,8 +1,9 @@
-"""Room on the disk that is kept for what must not be refused. Decides only when room is short.
+"""The free-space rule of a data folder.
 
-A file of the reserve's size is allocated while there is plenty. When others have filled the disk
-down to the margin, the file is given up: user writes are refused from then on, and what finishes
-or releases runs that exist has its room. Writing goes on as before once there is plenty again.
+User writes stop when less than `raft.disk_min_free` is free. The node then deletes a preallocated
+file of `raft.disk_reserve` bytes, so that existing runs can finish even if the disk filled at once.
+User writes resume when the minimum plus twice the reserve is free: once to allocate the file again,
+and once so that doing so does not stop them again.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class DiskReserve:
 
     Args:
         reserve_bytes: size of the file; 0 for no reserve.
-        margin_bytes: free room below which it is given up.
+        margin_bytes: `raft.disk_min_free`.
     """
 
     def __init__(self, folder: Path, *, disk: Disk, reserve_bytes: int, margin_bytes: int) -> None:
@@ -31,22 +32,29 @@ class DiskReserve:
         self._disk = disk
         self._reserve_bytes = reserve_bytes
         self._margin_bytes = margin_bytes
+        self._resume_bytes = margin_bytes + 2 * reserve_bytes
+        self._free_bytes = 0
         self.low = False
         self._held = False
 
+    def describe(self) -> str:
+        """The rule with its current figures, for errors and logs."""
+        return (
+            f"free space is {_size(self._free_bytes)}; user writes stop below"
+            f" {_size(self._margin_bytes)} (raft.disk_min_free) and resume at"
+            f" {_size(self._resume_bytes)} (raft.disk_min_free plus twice raft.disk_reserve)"
+        )
+
     def check(self) -> None:
         """Looks at the disk, and takes or gives up the reserve. Raises OSError."""
-        free = self._disk.free_bytes(self._folder)
+        free = self._free_bytes = self._disk.free_bytes(self._folder)
         if free < self._margin_bytes:
             if not self.low:
-                logger.error(
-                    "data folder %s: %d bytes are free, less than %d; user writes are refused",
-                    self._folder, free, self._margin_bytes,
-                )  # fmt: skip
+                logger.error("data folder %s is low on space; %s", self._folder, self.describe())
             self.low = True
             self._give_up()
-        elif self.low and free >= self._margin_bytes + 2 * self._reserve_bytes:
-            logger.warning("data folder %s: %d bytes are free again", self._folder, free)
+        elif self.low and free >= self._resume_bytes:
+            logger.warning("data folder %s: %s free; user writes resume", self._folder, _size(free))
             self.low = False
         if not self.low and not self._held and free >= self._margin_bytes + self._reserve_bytes:
             self._take()
@@ -54,10 +62,10 @@ class DiskReserve:
     def release(self) -> None:
         """Gives up the reserve, as what it is kept for needs it now. Raises OSError."""
         if not self.low:
-            logger.error("data folder %s: the disk is full; its reserve is used", self._folder)
+            logger.error("data folder %s: the disk is full; releasing the reserve", self._folder)
         self.low = True
-        if self._held:
-            self._give_up()
+        self._give_up()  # The file may be from an earlier start.
+        self._free_bytes = self._disk.free_bytes(self._folder)
 
     def _take(self) -> None:
         self._held = True
@@ -75,3 +83,7 @@ class DiskReserve:
     def _give_up(self) -> None:
         self._held = False
         self._disk.remove(self._file)
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes // 2**20} MiB" if size_bytes >= 2**20 else f"{size_bytes} bytes"

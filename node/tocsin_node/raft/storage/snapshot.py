@@ -127,7 +127,7 @@ class SnapshotStore:
             try:
                 newest.append(self.inspect(path))
             except SnapshotDamaged as error:
-                logger.error("%s; another snapshot is used if there is one", error)
+                logger.error("%s; trying another snapshot", error)
                 damage = damage or error
         if damage is not None and not newest:
             raise damage
@@ -187,10 +187,10 @@ class SnapshotStore:
         return self._name(incoming.path, found)
 
     def forget(self, keep: list[Snapshot]) -> None:
-        """Removes every snapshot but these."""
+        """Removes other snapshots, except newer ones: they were received after `keep` was made."""
         kept = {snapshot.path.name for snapshot in keep}
         for name in self._disk.names(self._folder):
-            if name.endswith(".snap") and name not in kept:
+            if name.endswith(".snap") and name not in kept and name < max(kept, default=""):
                 self._disk.remove(self._folder / name)
 
     def open(self, snapshot: Snapshot) -> int:
@@ -267,7 +267,7 @@ class SnapshotStore:
 
     def _read_header(self, fd: int, path: Path) -> tuple[_Header, int]:
         if self._disk.read_at(fd, len(_MAGIC), 0) != _MAGIC:
-            raise SnapshotDamaged(path, 0, "it does not start like a snapshot")
+            raise SnapshotDamaged(path, 0, "it has no snapshot header")
         data, offset = self._read_chunk(fd, path, len(_MAGIC), self._disk.size(fd))
         header = msgspec.msgpack.decode(data, type=_Header)
         if header.format_version != FORMAT_VERSION:
@@ -328,5 +328,7 @@ class Incoming:
 
 def _frame(data: bytes) -> bytes:
     if len(data) > _CHUNK_BYTES_MAX:
-        raise SnapshotFailed(f"a chunk of {len(data)} bytes")
+        raise SnapshotFailed(
+            f"a snapshot chunk has {len(data)} bytes; the limit is {_CHUNK_BYTES_MAX}"
+        )
     return _FRAME.pack(len(data), zlib.crc32(data))

@@ -63,7 +63,7 @@ def test_the_death_of_the_helper_is_an_error(tmp_path):
 def test_the_helper_ignores_the_terminal_and_ends_with_its_node(tmp_path):
     code = (
         "import os, signal, sys\n"
-        "from tocsin_node.raft.syncer import ProcessSyncer\n"
+        "from tocsin_node.raft.storage.syncer import ProcessSyncer\n"
         "syncer = ProcessSyncer()\n"
         "fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)\n"
         "syncer.attach(fd, syncer._link and __import__('pathlib').Path(sys.argv[1]).parent)\n"

@@ -13,6 +13,7 @@ import pytest
 from tocsin_node.raft.errors import JournalDamaged, JournalFailed
 from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.journal import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Base, Journal
+from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
 
 SEGMENT = 4096
 
@@ -101,7 +102,7 @@ class Recorder(Disk):
         self.calls: list[str] = []
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
-        self.calls.append("write")
+        self.calls.append("watermark" if Watermark.decode(data) else "write")
         super().write(fd, data, offset)
 
     def datasync(self, fd: int) -> None:
@@ -122,12 +123,13 @@ def test_each_change_is_synced_after_it_is_written(tmp_path):
     journal.sync()
     journal.sync()
     journal.setCurrentTerm(1, "n1")
-    assert disk.calls == ["write", "sync", "write", "sync"]
+    # Entries take one sync. A vote syncs the watermark too.
+    assert disk.calls == ["write", "sync", "watermark", "write", "sync", "watermark", "sync"]
     disk.calls.clear()
     journal.add(b"x" * 200, 5, 1)
     journal.sync()
     # A head, the group, and then the name of the new segment too.
-    assert disk.calls == ["write", "write", "sync", "sync folder"]
+    assert disk.calls == ["write", "write", "sync", "sync folder", "watermark", "sync"]
     journal.close()
 
 
@@ -170,7 +172,7 @@ def test_no_group_is_written_while_another_is_being_synced(tmp_path, hand_syncer
     hand_syncer.finish()
     # The term does not wait for the loop: it takes the answer and syncs the rest itself.
     journal.setCurrentTerm(4, None)
-    assert disk.calls == ["write", "write", "sync"]
+    assert disk.calls == ["write", "watermark", "write", "sync", "watermark"]
     assert (journal.durable_index, journal.dirty) == (3, False)
     journal.close()
 
@@ -180,9 +182,12 @@ def test_the_syncer_is_given_each_new_segment(tmp_path, hand_syncer):
     for index in range(2, 20):
         journal.add(b"x" * 50, index, 1)
         journal.flush()
-        assert journal.complete()
+        assert hand_syncer.files[-1] == journal._fd
+        journal.sync()
     journal.close()
-    assert len(hand_syncer.files) == len(list((tmp_path / "j").iterdir()))
+    # Each rotation attaches the segment, the watermark, and the segment again.
+    rotations = len(list((tmp_path / "j").glob("*.seg"))) - 1
+    assert len(hand_syncer.files) == 1 + 3 * rotations > 1
 
 
 def test_segments_are_rotated_and_each_carries_term_and_vote(tmp_path):
@@ -192,7 +197,7 @@ def test_segments_are_rotated_and_each_carries_term_and_vote(tmp_path):
         journal.add(b"x" * 50, index, 5)
         journal.sync()
     journal.close()
-    files = sorted((tmp_path / "j").iterdir())
+    files = sorted((tmp_path / "j").glob("*.seg"))
     assert len(files) > 5
     again = reopened(tmp_path / "j", 500)
     assert entries(again) == entries(journal)
@@ -209,7 +214,7 @@ def test_a_missing_segment_is_named(tmp_path, missing):
         journal.add(b"x" * 50, index, 1)
         journal.sync()
     journal.close()
-    files = sorted((tmp_path / "j").iterdir())
+    files = sorted((tmp_path / "j").glob("*.seg"))
     files[missing].unlink()
     reason = ["segments before 2 are missing", "segment 2 is missing"][missing]
     with pytest.raises(JournalDamaged, match=reason) as caught:
@@ -217,9 +222,9 @@ def test_a_missing_segment_is_named(tmp_path, missing):
     assert caught.value.path == files[missing + 1]
 
 
-def test_a_journal_cut_at_any_byte_keeps_every_group_before_the_cut(tmp_path, caplog):
+def test_without_a_watermark_a_cut_at_any_byte_keeps_every_group_before_it(tmp_path):
     states = filled(tmp_path / "j", 3)
-    [file] = (tmp_path / "j").iterdir()
+    [file] = (tmp_path / "j").glob("*.seg")
     whole = file.read_bytes()[: used(file.read_bytes())]
     known = {len(state): state for state in states}
     shortest = 0
@@ -227,6 +232,7 @@ def test_a_journal_cut_at_any_byte_keeps_every_group_before_the_cut(tmp_path, ca
         # Cut off, or never written; in the second case up to the sector at most.
         zeros = bytes(SEGMENT - size) if size % 512 == 0 or size == len(whole) else b""
         file.write_bytes(whole[:size] + zeros)
+        file.with_name(WATERMARK_NAME).unlink()
         found = entries(reopened(tmp_path / "j"))
         assert found == states[-1][: len(found)]
         assert len(found) >= shortest
@@ -246,10 +252,10 @@ def test_a_tail_of_unwritten_sectors_is_repaired(tmp_path):
     journal = opened(folder)
     journal.add(b"kept", 2, 1)
     journal.sync()
-    [file] = folder.iterdir()
+    [file] = folder.glob("*.seg")
     size = used(file.read_bytes())
     journal.add(b"y" * 3000, 3, 1)
-    journal.sync()
+    journal._write_group()
     journal.close()
     data = bytearray(file.read_bytes())
     data[size + 1024 : size + 1024 + 1024] = bytes(1024)
@@ -261,7 +267,7 @@ def test_a_tail_of_unwritten_sectors_is_repaired(tmp_path):
 
 def test_every_flipped_byte_is_named_with_file_and_offset(tmp_path):
     states = filled(tmp_path / "j", 4)
-    [file] = (tmp_path / "j").iterdir()
+    [file] = (tmp_path / "j").glob("*.seg")
     whole = file.read_bytes()
     for position in range(used(whole)):
         damaged = bytearray(whole)
@@ -285,7 +291,7 @@ def test_every_flipped_byte_is_named_with_file_and_offset(tmp_path):
 
 def test_a_hole_before_a_later_group_is_damage_and_not_a_tail(tmp_path):
     filled(tmp_path / "j", 25)
-    [file] = (tmp_path / "j").iterdir()
+    [file] = (tmp_path / "j").glob("*.seg")
     data = bytearray(file.read_bytes())
     assert used(data) > 2048
     data[512:1024] = bytes(512)
@@ -300,7 +306,7 @@ def test_a_cut_in_a_segment_that_is_not_the_last_is_damage(tmp_path):
         journal.add(b"x" * 50, index, 1)
         journal.sync()
     journal.close()
-    first = min((tmp_path / "j").iterdir())
+    first = min((tmp_path / "j").glob("*.seg"))
     first.write_bytes(first.read_bytes()[:-5])
     with pytest.raises(JournalDamaged) as caught:
         opened(tmp_path / "j")
@@ -310,13 +316,14 @@ def test_a_cut_in_a_segment_that_is_not_the_last_is_damage(tmp_path):
 def test_user_bytes_cannot_pass_for_a_record(tmp_path):
     folder = tmp_path / "j"
     filled(tmp_path / "other", 2)
-    [other] = (tmp_path / "other").iterdir()
+    [other] = (tmp_path / "other").glob("*.seg")
     journal = opened(folder)
     journal.add(other.read_bytes()[: used(other.read_bytes())], 2, 1)
     journal.sync()
     journal.close()
-    [file] = folder.iterdir()
+    [file] = folder.glob("*.seg")
     file.write_bytes(file.read_bytes()[: used(file.read_bytes()) - 1])
+    file.with_name(WATERMARK_NAME).unlink()
     assert entries(reopened(folder)) == []
 
 
@@ -383,9 +390,9 @@ def remove_all(paths: list[Path]) -> None:
 def test_compaction_drops_whole_segments_and_what_is_below_in_memory(tmp_path):
     journal = long_journal(tmp_path / "j")
     whole = entries(journal)
-    before = len(list((tmp_path / "j").iterdir()))
+    before = len(list((tmp_path / "j").glob("*.seg")))
     useless = journal.compact(40)
-    assert useless == sorted((tmp_path / "j").iterdir())[: len(useless)]
+    assert useless == sorted((tmp_path / "j").glob("*.seg"))[: len(useless)]
     assert 3 < len(useless) < before
     assert (journal.first_index, journal.term_at(40), journal.term_at(39)) == (40, 3, None)
     assert entries(journal) == whole[39:]
@@ -406,7 +413,7 @@ def test_a_gap_between_snapshot_and_journal_is_damage(tmp_path, snapshot):
     journal.close()
     with pytest.raises(JournalDamaged, match="snapshot") as caught:
         opened(tmp_path / "j", 500, snapshot=snapshot)
-    assert caught.value.path == min((tmp_path / "j").iterdir())
+    assert caught.value.path == min((tmp_path / "j").glob("*.seg"))
 
 
 def test_a_crash_at_any_point_of_the_removal_leaves_a_journal_that_opens(tmp_path):
@@ -444,20 +451,22 @@ def test_a_journal_gives_way_to_a_snapshot_that_it_does_not_lead_to(tmp_path, sn
 
 def test_replacing_the_log_survives_a_crash_at_any_byte(tmp_path):
     journal = long_journal(tmp_path / "j", 30)
+    before = journal.watermark.path.read_bytes()
     useless = journal.replace(Base(90, 4))
     journal.add(b"next", 91, 4)
     journal.sync()
     journal.close()
-    newest = max((tmp_path / "j").iterdir())
-    files = {path: path.read_bytes() for path in (tmp_path / "j").iterdir()}
+    newest = max((tmp_path / "j").glob("*.seg"))
+    files = {path: path.read_bytes() for path in (tmp_path / "j").glob("*.seg")}
     for size in range(0, used(files[newest]), 3):
-        remove_all(list((tmp_path / "j").iterdir()))
+        remove_all(list((tmp_path / "j").glob("*.seg")))
         for path, data in files.items():
             path.write_bytes(data[:size] if path == newest else data)
+        journal.watermark.path.write_bytes(before)
         again = reopened(tmp_path / "j", 500, snapshot=Base(90, 4))
         assert (again.first_index, again.last_index) == (90, 90)
         assert (again.getCurrentTerm(), again.getVotedForNodeId()) == (3, "n2")
-    remove_all(list((tmp_path / "j").iterdir()))
+    remove_all(list((tmp_path / "j").glob("*.seg")))
     newest.write_bytes(files[newest])
     assert useless == sorted(set(files) - {newest})
     assert entries(reopened(tmp_path / "j", 500, snapshot=Base(90, 4))) == [(b"next", 91, 4)]
@@ -497,7 +506,7 @@ def test_a_crash_while_segments_go_below_such_a_truncation_leaves_no_gap(tmp_pat
             again = opened(folder, 500, snapshot=Base(85, 4))
             assert entries(again) == whole[again.first_index - 1 :]
             kept = [segment.number for segment in again._segments]
-            assert [int(path.stem) for path in sorted(folder.iterdir())] == kept
+            assert [int(path.stem) for path in sorted(folder.glob("*.seg"))] == kept
             remove_all(again.compact(89)[:-1])
             again.close()
 

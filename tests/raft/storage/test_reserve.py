@@ -66,6 +66,14 @@ def test_the_reserve_is_given_up_for_room_and_taken_again(tmp_path):
     assert (reserve.low, (tmp_path / RESERVE_NAME).exists()) == (False, True)
 
 
+def test_a_reserve_from_an_earlier_start_is_released(tmp_path):
+    (tmp_path / RESERVE_NAME).write_bytes(bytes(8_000))
+    reserve = DiskReserve(tmp_path, disk=SmallDisk(), reserve_bytes=8_000, margin_bytes=1_000)
+    reserve.check()
+    reserve.release()
+    assert not (tmp_path / RESERVE_NAME).exists()
+
+
 async def test_below_the_reserve_only_reserved_proposals_are_taken(new_cluster):
     cluster = new_cluster(1, disk_reserve_bytes=2_000, disk_margin_bytes=1_000)
     disk = SmallDisk()
@@ -76,8 +84,14 @@ async def test_below_the_reserve_only_reserved_proposals_are_taken(new_cluster):
     disk.room = 2_500
     await cluster.until(lambda: leader.engine.disk_low)
     last = leader.engine.last_index
-    with pytest.raises(DiskFull):
+    await cluster.until(lambda: "is 2500 bytes" in leader.engine._disk_care._reserve.describe())
+    with pytest.raises(DiskFull) as refused:
         await leader.engine.propose(b"k=2")
+    assert str(refused.value) == (
+        "node n1 is low on disk space; free space is 2500 bytes; user writes stop below 1000 bytes"
+        " (raft.disk_min_free) and resume at 5000 bytes (raft.disk_min_free plus twice"
+        " raft.disk_reserve)"
+    )
     assert leader.engine.last_index == last
     await leader.engine.propose_many([b"k=3"], reserved=True)
     await leader.engine.read_barrier()

@@ -1,0 +1,75 @@
+"""Detects a leader whose disk is much slower than its followers' disks.
+
+A leader sends an entry and syncs it at the same time, and a follower acknowledges it after its own
+sync. Timing both compares the disks on the same work, network included, with no extra message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+SLOW_SYNC_S = 0.5
+# Slowness is sustained after this many slow syncs in a row that span this long.
+SUSTAINED_SYNCS = 3
+SUSTAINED_S = 5.0
+FASTER_FACTOR = 4
+
+
+@dataclass(frozen=True)
+class Slowness:
+    """The leader's latest sync time, and the peers that were faster in all of the last syncs."""
+
+    sync_s: float
+    faster: frozenset[str]
+
+
+@dataclass
+class _Sample:
+    index: int
+    start_s: float
+    ack_s: dict[str, float] = field(default_factory=dict)
+
+
+class SlowDiskDetector:
+    """Times one entry at a time during one term of leadership.
+
+    Args:
+        peers_holding: ids of the peers that have acknowledged an entry not yet durable here.
+    """
+
+    def __init__(self, peers_holding: Callable[[int], Sequence[str]]) -> None:
+        self._peers_holding = peers_holding
+        self._sample: _Sample | None = None
+        self._sampled_index = 0
+        self._slow_since_s = 0.0
+        self._faster: list[frozenset[str]] = []
+
+    def reset(self) -> None:
+        self._sample = None
+        self._faster.clear()
+
+    def observe(self, now_s: float, *, last_index: int, durable_index: int) -> Slowness | None:
+        """To be called often. Returns a result when a sync ends during sustained slowness."""
+        if self._sample is None:
+            if last_index == self._sampled_index:
+                return None
+            self._sample, self._sampled_index = _Sample(last_index, now_s), last_index
+        sample = self._sample
+        elapsed_s = now_s - sample.start_s
+        if durable_index < sample.index:
+            for peer in self._peers_holding(sample.index):
+                sample.ack_s.setdefault(peer, elapsed_s)
+            return None
+        if elapsed_s < SLOW_SYNC_S:
+            self.reset()
+            return None
+        self._sample = None
+        if not self._faster:
+            self._slow_since_s = sample.start_s
+        limit_s = elapsed_s / FASTER_FACTOR
+        self._faster.append(frozenset(peer for peer, s in sample.ack_s.items() if s <= limit_s))
+        del self._faster[:-SUSTAINED_SYNCS]
+        if len(self._faster) < SUSTAINED_SYNCS or now_s - self._slow_since_s < SUSTAINED_S:
+            return None
+        return Slowness(elapsed_s, frozenset.intersection(*self._faster))
