@@ -12,8 +12,8 @@ from tocsin_node.core.model import release_order
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import ZoneDatabase, installed_zones
 
-CLOCK_OFF = "its wall clock does not agree with a majority's"
-ALONE = "no other node is fit to lead, so this one stays"
+CLOCK_OFF = "its wall clock disagrees with the majority of nodes"
+ALONE = "no other node is fit to lead, so it remains leader"
 
 
 class NodeFitness:
@@ -89,19 +89,19 @@ class NodeFitness:
         majority, ahead_ms = clock.majority(), clock.ahead_ms()
         if not clock.is_known:
             return [
-                f"cluster time is not known: the wall clocks of no majority agree within {skew_s:g}"
-                " s, and there is no earlier leader to go on from; nothing fires until they agree"
+                f"cluster time is not known: no majority of wall clocks agrees within {skew_s:g} s,"
+                " and no previous leader's time is available; no job fires until the clocks agree"
                 " or you run tocsin cluster clock trust NODE"
             ]
         if majority is None:
             return [
-                f"the wall clocks of no majority agree within {skew_s:g} s; cluster time goes on"
-                " by the leader's steady clock, and nothing corrects it"
+                f"no majority of wall clocks agrees within {skew_s:g} s; cluster time follows"
+                " the leader's monotonic clock without correction"
             ]
         if ahead_ms > clock.max_skew_ms:
             return [
                 f"cluster time is {ahead_ms / 1_000:g} s ahead of the majority's wall clocks and"
-                " stands still until they have caught up"
+                " is paused until they catch up"
             ]
         return []
 

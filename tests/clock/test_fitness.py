@@ -83,20 +83,20 @@ async def test_what_is_wrong_with_the_clocks_is_told() -> None:
             sim.members[node_id].host.set_by_ms = off_ms
         sim.measure()
         (alarm,) = leader.alarms(leads=True)
-        assert alarm.startswith("the wall clocks of no majority agree within 1 s;")
+        assert alarm.startswith("no majority of wall clocks agrees within 1 s;")
         for member in sim.members.values():
             member.host.set_by_ms = -60_000
         sim.measure()
         (alarm,) = leader.alarms(leads=True)
         assert alarm.endswith(
-            "s ahead of the majority's wall clocks and stands still until they have caught up"
+            "s ahead of the majority's wall clocks and is paused until they catch up"
         )
         await sim.restart_all()
         for node_id, off_ms in zip(NODES, (0, 9_000, -9_000), strict=True):
             sim.members[node_id].host.set_by_ms = off_ms
         await sim.elect("n1")
         (alarm,) = standing(sim, "n1").alarms(leads=True)
-        assert "nothing fires until they agree or you run tocsin cluster clock trust" in alarm
+        assert "no job fires until the clocks agree or you run tocsin cluster clock trust" in alarm
         assert standing(sim, "n2").alarms(leads=False) == []
 
 
