@@ -30,6 +30,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunState, Stage
+from tocsin_node.core.store.state import State
 from tocsin_node.replica import Changes, Replica
 
 PATH = "/metrics"
@@ -159,6 +160,8 @@ class Metrics:
 
     def watch(self) -> None:
         """Begins to count."""
+        self._find_queues(self._replica.state)()
+        self._replica.derive(self._find_queues)
         self._replica.subscribe(self._on_changes)
         self._replica.engine.subscribe(lambda event: self._on_leader(event.kind))
 
@@ -177,7 +180,20 @@ class Metrics:
         if kind == "leader_changed" and self._replica.engine.leader_id is not None:
             self._leader_changes.inc()
 
+    def _find_queues(self, state: State) -> Callable[[], None]:
+        """Scans a loaded state; the returned function starts the series of its queues."""
+        queues = {job.template.queue for job in state.jobs.values()}
+        return lambda: self._add_queues(queues)
+
+    def _add_queues(self, queues: set[str]) -> None:
+        for queue in sorted(queues - self._queues):
+            self._label(queue)
+
     def _on_changes(self, changes: Changes) -> None:
+        # On followers too: their series must exist before they become leader.
+        if not changes.restored and changes.edited:
+            jobs = changes.state.jobs
+            self._add_queues({jobs[name].template.queue for name in changes.edited if name in jobs})
         if not self._replica.engine.is_serving:
             return
         state, index = changes.state, changes.index
@@ -222,7 +238,17 @@ class Metrics:
             if len(self._queues) >= QUEUES_MAX:
                 return "other"
             self._queues.add(queue)
+            self._start_series(queue)
+            if len(self._queues) == QUEUES_MAX:
+                self._start_series("other")
         return queue
+
+    def _start_series(self, queue: str) -> None:
+        """Exports zeros, without which Prometheus' `increase()` misses the first event."""
+        for outcome in _ENDS.values():
+            self._runs.labels(queue, outcome)
+        for histogram in (self._fire_delay, self._queue_wait, self._duration):
+            histogram.observe(queue, 0.0, count=0)
 
     async def _refresh_often(self) -> None:
         while True:

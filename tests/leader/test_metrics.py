@@ -13,6 +13,7 @@ from tests.docs.pages import ROOT
 from tests.support.leader import JOB, Node, until, virtual
 from tocsin.v1 import run_pb2, worker_pb2
 from tocsin_node.core.model import RunState
+from tocsin_node.core.snapshot import capture
 from tocsin_node.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.ports import free_ports
 from tocsin_node.replica import Changes
@@ -162,3 +163,24 @@ async def test_what_the_pages_name_is_measured() -> None:
         named = set(re.findall(r"`(tocsin_[a-z_]+)", text))
         assert named
         assert named <= measured, named - measured
+
+
+@pytest.mark.parametrize("source", ["startup", "log", "snapshot"])
+async def test_series_start_at_zero_once_a_queue_is_known(source):
+    async with Node() as node:
+        observed = Node() if source == "snapshot" else node
+        observed.engine.subscribe = lambda callback: None
+        measured = metrics(observed)
+        if source != "startup":
+            measured.watch()
+        await node.create(queue="nightly")
+        if source == "startup":
+            measured.watch()
+        if source == "snapshot":
+            observed.engine.is_serving = False
+            observed.replica.restore(capture(node.state).chunks())()
+        sample = measured.registry.get_sample_value
+        for outcome in ("succeeded", "failed", "cancelled"):
+            assert sample("tocsin_runs_total", {"queue": "nightly", "outcome": outcome}) == 0
+        for name in ("fire_delay", "queue_wait", "run_duration"):
+            assert sample(f"tocsin_{name}_seconds_count", {"queue": "nightly"}) == 0
