@@ -12,11 +12,12 @@ import logging
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from urllib.parse import quote
 
 from google.protobuf.message import Message
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 
-from tocsin_node.admission import RequestError, printable
+from tocsin_node.admission import RequestError, Violation, printable
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.raft.engine import (
     DiskFull,
@@ -35,7 +36,13 @@ DOMAIN = "tocsin.v1"
 # How long a client should wait before it tries again, where that can help.
 ELECTION_RETRY_MS = 200
 OVERLOAD_RETRY_MS = 1_000
-MESSAGE_MAX = 2_000  # characters
+# gRPC clients reject more than 8 KiB of metadata; the rest is left for the other headers.
+STATUS_BYTES_MAX = 7_000
+ITEM_BYTES_MAX = 3_500  # per item of a batch, so that 1,000 errors fit in one response
+# Limits on each text in a status, tried in order until the status fits.
+TEXT_BYTES_LIMITS = (2_000, 1_000, 500, 300)
+
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")  # in the grpc-message header
 
 Details = Callable[[RequestError], list[Message]]
 
@@ -223,18 +230,52 @@ def internal(error: Exception, *, method: str) -> RequestError:
     )
 
 
-def to_status(refusal: RequestError) -> status_pb2.Status:
-    """The refusal as `google.rpc.Status`, details included."""
-    answer = ANSWERS[refusal.reason]
-    info = error_details_pb2.ErrorInfo(reason=refusal.reason, domain=DOMAIN)
-    info.metadata.update(refusal.detail)
-    status = status_pb2.Status(code=answer.code, message=_one_line(refusal.message))
-    for detail in (info, *answer.details(refusal)):
+def to_status(error: RequestError, bytes_max: int = STATUS_BYTES_MAX) -> status_pb2.Status:
+    """Converts an error to a `google.rpc.Status` that takes at most `bytes_max` on the wire.
+
+    To make it fit, long texts are truncated first; then violations are dropped from the end.
+    """
+    count = len(error.violations)
+    for text_bytes in TEXT_BYTES_LIMITS:
+        status = _build(_shortened(error, text_bytes, count))
+        if _wire_bytes(status) <= bytes_max:
+            return status
+    while count > 1 and (size := _wire_bytes(status)) > bytes_max:
+        count = max(1, count * bytes_max // size)
+        status = _build(_shortened(error, TEXT_BYTES_LIMITS[-1], count))
+    return status
+
+
+def _build(error: RequestError) -> status_pb2.Status:
+    answer = ANSWERS[error.reason]
+    info = error_details_pb2.ErrorInfo(reason=error.reason, domain=DOMAIN)
+    info.metadata.update(error.detail)
+    status = status_pb2.Status(code=answer.code, message=error.message)
+    for detail in (info, *answer.details(error)):
         status.details.add().Pack(detail)
     return status
 
 
-def _one_line(message: str) -> str:
-    """A message as it may be shown: what callers send may stand in it."""
-    message = printable(message)
-    return message if len(message) <= MESSAGE_MAX else message[: MESSAGE_MAX - 3] + "..."
+def _shortened(error: RequestError, text_bytes: int, count: int) -> RequestError:
+    """The error with its first `count` violations, and each text truncated to `text_bytes`."""
+
+    def cut(text: str) -> str:
+        data = text.encode()
+        if len(data) <= text_bytes:
+            return text
+        return data[: text_bytes - 3].decode(errors="ignore") + "..."
+
+    message = cut(printable(error.message[: text_bytes + 1]))  # it may quote the caller's text
+    if count < len(error.violations):
+        message += " (further invalid fields omitted)"
+    violations = tuple(
+        Violation(cut(each.field), cut(each.message), each.reason)
+        for each in error.violations[:count]
+    )
+    detail = {key: cut(value) for key, value in error.detail.items()}
+    return RequestError(error.reason, message, violations, detail)
+
+
+def _wire_bytes(status: status_pb2.Status) -> int:
+    """gRPC sends the message percent-encoded, and the whole status again in base64."""
+    return len(quote(status.message, safe=_UNESCAPED)) + (status.ByteSize() + 2) // 3 * 4
