@@ -1,16 +1,20 @@
-"""The Tocsin server. What is where, in the order in which a request goes through it:
+"""The Tocsin server. Each layer imports only from the layers listed below it.
 
-__main__, config, server           start one node from cluster.yaml, and stop it
-api/                               the gRPC edge: decodes, proposes or reads, encodes; no decisions
-admission, calendar_admission      what a request may ask for, and its defaults
-planner, excluded, schedule/       which nominal times are due, and which one comes next
-raft/                              the replicated log: engine, journal, transport, snapshots
-replica                            this node's copy of the state, between the log and its readers
-core/                              pure: the state, and what each command of the log does to it
-leader/                            on the leader only: fires what is due, grants, ends leases
-clock, cluster_time, fitness       what time it is, and whether this node should lead
-certs, metrics, garbage            certificates; what is measured; when memory is looked through
-audit, backfill, explain, restore  what operators ask for afterwards
-demo/, verify/                     a cluster that is hurt on purpose, to watch and to judge
-embedded/, pytest_plugin           a cluster inside a process, for the tests of those who use us
+demo/                the fault-tolerance demo
+verify/, embedded/   fault-injection checks; an in-process cluster for tests (with pytest_plugin)
+server               one node's listeners, start and stop (run by __main__)
+api/                 the gRPC transport: interceptor, forwarding, health
+service/             the RPCs, protos in and protos out: method table, routing, error statuses
+group                RaftGroup: connects the replica, the Raft engine and the leader loops
+leader/              leader-only loops: fire due jobs, dispatch runs, expire leases
+admission/           request validation and defaults
+metrics, restore     Prometheus metrics; restoring a backup
+fitness              whether this node is fit to lead
+replica              this node's copy of the state, between the log and its readers
+planning/            which occurrences are due; backfill, audit and explain
+core/                the deterministic state machine: the state and its commands
+raft/                the replicated log: engine, transport, storage
+schedule/            cron expressions, intervals, calendars and time zones
+config, certs        the cluster file; TLS certificates
+clock/, gc_tuning    host and cluster time; garbage collector settings
 """

@@ -16,7 +16,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.snapshot import capture
 from tocsin_node.replica import Changes, Replica, _ThereOrGone
 from tocsin_node.service._pages import SortedNames
-from tocsin_node.service.jobs import service as api_jobs
+from tocsin_node.service.jobs import reads as api_jobs
 
 
 class Part:

@@ -17,8 +17,8 @@ from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, RunState
 from tocsin_node.service.routing import Router
-from tocsin_node.service.workers import service as api_worker
-from tocsin_node.service.workers.service import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
+from tocsin_node.service.workers import stream as api_worker
+from tocsin_node.service.workers.stream import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
 
 Item = worker_pb2.Completions.Item
 
@@ -595,7 +595,9 @@ def test_a_session_of_which_a_part_fails_ends_and_says_so(
                     )
                 )
             else:
-                monkeypatch.setattr(api_worker._Stream, "_send", lambda self, frame, size=0: 1 / 0)
+                monkeypatch.setattr(
+                    api_worker.SessionStream, "_send", lambda self, frame, size=0: 1 / 0
+                )
             with pytest.raises(RequestError) as caught:
                 await worker.call
             assert caught.value.reason == "INTERNAL"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from typing import Any
 
 import grpc
@@ -254,7 +255,7 @@ async def test_a_batch_that_loses_its_leader_goes_to_the_next_one_whole(
     async def hand_over(self: ZoneKeeper, specs: Any, **given: Any) -> None:
         await know(self, specs, **given)
         if left:  # the batch has been read, and nothing of it proposed
-            await left.pop().engine.transfer()
+            await left.pop().group.engine.transfer()
             await three.leader()  # the next one serves
 
     monkeypatch.setattr(ZoneKeeper, "know", hand_over)
@@ -262,3 +263,34 @@ async def test_a_batch_that_loses_its_leader_goes_to_the_next_one_whole(
     assert said(await apply(three.stubs[leader], asked)) == ["created", "created"]
     assert left == []
     assert [(await get(three.stubs[leader], name)).payload for name in "ab"] == [b"x", b"y"]
+
+
+def once(name, *, ago_s, deadline_s):
+    schedule = job_pb2.Schedule(at={"seconds": int(time.time()) - ago_s})
+    return job(name, schedules=[schedule], start_deadline=Duration(seconds=deadline_s))
+
+
+async def test_a_new_job_past_its_start_deadline_is_rejected_as_in_create_job(one):
+    late = once("late", ago_s=3_600, deadline_s=60)
+    single = await refusal(one.jobs.CreateJob(job_pb2.CreateJobRequest(job=late, request_id=rid())))
+    results = await apply(one, [late, once("in-time", ago_s=3_600, deadline_s=7_200)])
+    assert [result.created for result in results] == [False, True]
+    assert results[0].status.code == single.code.value[0]
+    assert results[0].status.message.partition("allowed")[2] == single.message.split("allowed")[1]
+    missing = await refusal(one.jobs.GetJob(job_pb2.GetJobRequest(name="late")))
+    assert missing.reason == "JOB_NOT_FOUND"
+
+
+async def test_an_existing_job_past_its_start_deadline_can_be_applied(one):
+    stored = once("old", ago_s=3_600, deadline_s=7_200)
+    await apply(one, [stored])
+    stored.start_deadline.seconds = 60
+    for changed in (True, False):
+        (result,) = await apply(one, [stored])
+        assert (result.status.code, result.changed) == (0, changed)
+
+
+async def test_long_errors_for_a_full_batch_fit_in_one_response(one):
+    labels = {f"key{number}": "ж" * 81 for number in range(16)}
+    results = await apply(one, [job(f"j{n}", labels=labels) for n in range(_apply.JOBS_MAX)])
+    assert {result.status.code for result in results} == {grpc.StatusCode.INVALID_ARGUMENT.value[0]}

@@ -36,7 +36,7 @@ async def several(stubs: Stubs, count: int, name: str = "report", **fields: Any)
 
 
 def states(cluster: Cluster, runs: list[str]) -> list[str]:
-    state = next(iter(cluster.servers.values())).replica.state
+    state = next(iter(cluster.servers.values())).group.replica.state
     return [str(state.runs[name].state) for name in runs]
 
 

@@ -1,4 +1,4 @@
-"""Checks calendars, as admission.py does jobs: what passes here can be evaluated on every node.
+"""Checks calendars, as jobs.py does jobs: what passes here can be evaluated on every node.
 
 Owns the rules for the text of dates, times of day and expressions, and turns a proto calendar into
 the `CalendarSpec` that goes into the log. Refuses to look at the state and at the clock.
@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 
 from tocsin.v1 import calendar_pb2
-from tocsin_node import admission
-from tocsin_node.admission import Violations
+from tocsin_node.admission import fields
+from tocsin_node.admission.errors import Violations
 from tocsin_node.core.model import CalendarSpec, Dates, Window
 from tocsin_node.schedule import BadSchedule, validate_calendar
 
@@ -44,7 +44,7 @@ def calendar_spec(
             for number, one in enumerate(calendar.windows)
         ),
         crons=tuple(calendar.crons),
-        description=admission.note(calendar.description, f"{field}.description", faults),
+        description=fields.note(calendar.description, f"{field}.description", faults),
     )
     if len(faults.found) > before:
         return spec

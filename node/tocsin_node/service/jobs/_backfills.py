@@ -15,6 +15,7 @@ from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.rules import backfill as rules
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.planning.backfill import candidates
+from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.base import Known, ServiceBase
@@ -28,7 +29,9 @@ LOOKED_AT_MAX = 1_000_000  # nominal times, excluded ones among them
 class Backfills(ServiceBase):
     """As much of JobService as concerns backfills."""
 
-    _slices: Slices
+    def __init__(self, replica: Replica, slices: Slices) -> None:
+        super().__init__(replica)
+        self._slices = slices
 
     async def BackfillJob(  # noqa: N802
         self, request: job_pb2.BackfillJobRequest, context: CallContext

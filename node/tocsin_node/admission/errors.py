@@ -1,0 +1,102 @@
+"""The error that rejects a request, and the collector of its field violations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+FAULTS_SHOWN_MAX = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    """One thing that is wrong with a request.
+
+    Attributes:
+        field: its path in the request, such as `job.schedules[0].cron`.
+        message: what was found there and what is allowed.
+        reason: FIELD_INVALID, BAD_CRON, BAD_TIME_ZONE, PAYLOAD_TOO_LARGE or PAGE_TOKEN_INVALID.
+    """
+
+    field: str
+    message: str
+    reason: str = "FIELD_INVALID"
+
+
+class RequestError(Exception):
+    """A request that is not carried out; nothing was changed by it.
+
+    Attributes:
+        reason: stable UPPER_SNAKE word, a key of the table in service/status.py.
+        message: one line for people.
+        violations: for bad requests, everything that is wrong.
+        detail: further facts by name, such as `current_etag`.
+    """
+
+    def __init__(
+        self,
+        reason: str,
+        message: str,
+        violations: tuple[Violation, ...] = (),
+        detail: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(reason, message)
+        self.reason = reason
+        self.message = message
+        self.violations = violations
+        self.detail: Mapping[str, str] = dict(detail or {})
+
+    def __str__(self) -> str:
+        return f"{self.reason}: {self.message}"
+
+
+class Violations:
+    """Collects what is wrong with one request."""
+
+    def __init__(self) -> None:
+        self.found: list[Violation] = []
+
+    def add(self, field: str, problem: str, reason: str = "FIELD_INVALID") -> None:
+        self.found.append(Violation(field, problem, reason))
+
+    def expected(self, field: str, got: object, allowed: str) -> None:
+        self.add(field, f"got {shown(got)}, allowed: {allowed}")
+
+    def refuse_if_any(self) -> None:
+        """Raises RequestError with what was found, under the one reason that all share, if they do.
+
+        Only the first FAULTS_SHOWN_MAX are listed; service/status.py limits the size in bytes.
+        """
+        if not self.found:
+            return
+        reasons = {violation.reason for violation in self.found}
+        reason = reasons.pop() if len(reasons) == 1 else "FIELD_INVALID"
+        shown_faults, more = self.found[:FAULTS_SHOWN_MAX], len(self.found) - FAULTS_SHOWN_MAX
+        message = "; ".join(f"{one.field}: {one.message}" for one in shown_faults)
+        if more > 0:
+            message += f"; and {more} more"
+        raise RequestError(reason, message, tuple(shown_faults))
+
+
+def refuse_field(field: str, got: object, allowed: str) -> RequestError:
+    """The refusal of a request with one bad field."""
+    faults = Violations()
+    faults.expected(field, got, allowed)
+    violation = faults.found[0]
+    return RequestError(violation.reason, f"{field}: {violation.message}", (violation,))
+
+
+def shown(value: object) -> str:
+    """A value as a message shows it: short, and with nothing in it that acts on a terminal."""
+    if value is None or value == "":
+        return "nothing"
+    if isinstance(value, str):
+        return ascii(value if len(value) <= 64 else value[:61] + "...")
+    return str(value)[:64]
+
+
+def printable(text: str) -> str:
+    """A text with what acts on a terminal, or begins a new line of a log, spelled out."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

@@ -1,0 +1,115 @@
+"""Previews the next fire times of a stored job, or of schedules given in the request."""
+
+from __future__ import annotations
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import Schedule
+from tocsin_node.core.rules import calendars as calendar_rules
+from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.replica import Replica
+from tocsin_node.schedule import Fire, describe, preview, surprises
+from tocsin_node.service import _convert, status
+from tocsin_node.service._exclusions import excluded, what_is_left
+from tocsin_node.service._pages import (
+    Slices,
+)
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs._lookup import require_job
+
+PREVIEW_COUNT_DEFAULT = 5
+PREVIEW_COUNT_MAX = 1_000
+
+
+class JobPreview(ServiceBase):
+    """The PreviewFireTimes RPC of JobService."""
+
+    def __init__(self, replica: Replica, slices: Slices) -> None:
+        super().__init__(replica)
+        self._slices = slices
+
+    async def PreviewFireTimes(  # noqa: N802
+        self, request: job_pb2.PreviewFireTimesRequest, context: CallContext
+    ) -> job_pb2.PreviewFireTimesResponse:
+        faults = Violations()
+        tried = admission.schedules(request.schedules, "schedules", faults)
+        name = admission.job_name(request.name, "name", faults) if request.name else ""
+        if not (name or request.schedules or faults.found):
+            faults.add("schedules", "give schedules to try or the name of a stored job")
+        if name and not request.schedules and (request.exclusions or request.on_excluded):
+            faults.add("exclusions", "got calendars beside a stored job, which has its own")
+        exclusions = admission.exclusions(
+            request.exclusions, "", "exclusions", faults, strict=False
+        )
+        policy = admission.on_excluded(
+            request.on_excluded, request.exclusions, "on_excluded", faults
+        )
+        now_ms = self._replica.clock.now_ms()
+        after_ms = now_ms
+        if request.HasField("after"):
+            after_ms = admission.time_ms(request.after, "after", faults)
+        count = request.count or PREVIEW_COUNT_DEFAULT
+        if not 1 <= count <= PREVIEW_COUNT_MAX:
+            faults.expected("count", request.count, f"1 to {PREVIEW_COUNT_MAX}")
+        faults.refuse_if_any()
+        state = self._replica.state
+        anchor_ms = now_ms
+        if name or exclusions:
+            await self._fresh(False, context)
+        if name:
+            anchor_ms = require_job(self._replica.state, name).anchor_time_ms
+        if not tried:
+            spec = require_job(self._replica.state, name).spec
+            tried, exclusions, policy = spec.schedules, spec.exclusions, spec.on_excluded
+        for calendar in exclusions:
+            if calendar not in state.calendars:
+                raise status.of_rejected(calendar_rules.not_found(calendar))
+        calendars = tuple(state.calendars[each].spec for each in exclusions)
+        if request.schedules:
+            tried = tuple(with_rules(state, one) for one in tried)
+        response = job_pb2.PreviewFireTimesResponse()
+        pace = self._slices.begin()
+        for fire in await self._fires(tried, after_ms, count, anchor_ms):
+            proto = response.fires.add(local_time=fire.local_time, dst_note=fire.dst_note)
+            _convert.put_time(proto.time, fire.time_ms)
+            found = excluded(exclusions, calendars, policy, fire.time_ms)
+            await pace.look()
+            if found is not None:
+                proto.exclusion_note, proto.skipped = found.note, found.moved_to_ms is None
+                _convert.put_time(proto.moved_to_time, found.moved_to_ms)
+        for schedule in tried:
+            response.descriptions.append(describe(schedule))
+            response.warnings.extend(surprises(schedule))
+        if response.fires and all(fire.skipped for fire in response.fires):
+            last_ms = response.fires[-1].time.ToMilliseconds()
+            response.warnings.append(
+                what_is_left(
+                    tried,
+                    anchor_ms=anchor_ms,
+                    names=exclusions,
+                    calendars=calendars,
+                    policy=policy,
+                    after_ms=last_ms,
+                )
+            )
+        return response
+
+    async def _fires(
+        self, schedules: tuple[Schedule, ...], after_ms: int, count: int, anchor_ms: int
+    ) -> list[Fire]:
+        """The next occurrences of all schedules together; where several meet, the first one's."""
+        by_time: dict[int, Fire] = {}
+        pace = self._slices.begin()
+        for schedule in schedules:
+            next_after_ms, found = after_ms, 0
+            while found < count:
+                fires = preview(schedule, next_after_ms, min(10, count - found), anchor_ms)
+                if not fires:
+                    break
+                for fire in fires:
+                    by_time.setdefault(fire.time_ms, fire)
+                next_after_ms, found = fires[-1].time_ms, found + len(fires)
+                await pace.look()
+        return [by_time[time_ms] for time_ms in sorted(by_time)[:count]]

@@ -1,0 +1,251 @@
+"""Reads jobs and their history: get, list, occurrences, audit and explain."""
+
+from __future__ import annotations
+
+import dataclasses
+from bisect import bisect_left, bisect_right
+from collections.abc import AsyncIterator, Callable
+from heapq import nsmallest
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import Run
+from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.explain import explain, instants_of
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.service import _convert
+from tocsin_node.service._filters import job_filter
+from tocsin_node.service._pages import (
+    LOOK_EVERY,
+    Page,
+    Position,
+    Slices,
+    SortedNames,
+    decode_token,
+    encode_token,
+)
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs._history import audit_page, explanation, local_time
+from tocsin_node.service.jobs._lookup import require_job
+
+SCAN_NAMES = 1_000  # names taken from the index at a time
+DEPENDANTS_SHOWN = 100
+RANGES_DEFAULT = 1_000
+RANGES_MAX = 10_000
+
+
+class JobReads(ServiceBase):
+    """The RPCs of JobService that read stored jobs. Keeps the sorted index of job names."""
+
+    def __init__(self, replica: Replica, slices: Slices, waits_for: Callable[[Run], str]) -> None:
+        super().__init__(replica)
+        self._waits_for = waits_for  # why a run waits, from the leader's memory
+        self._slices = slices
+        self._names = SortedNames(replica.state.jobs)
+        replica.subscribe(self._on_changes)
+        replica.derive(self._named)
+
+    def _named(self, state: State) -> Callable[[], None]:
+        names = SortedNames(state.jobs)
+
+        def use() -> None:
+            self._names = names
+
+        return use
+
+    def _on_changes(self, changes: Changes) -> None:
+        if changes.restored:
+            return
+        jobs, edited = self._replica.state.jobs, changes.edited
+        if all(map(jobs.__contains__, edited)):
+            self._names.add_all(edited)
+            return
+        for name in edited:
+            if name in jobs:
+                self._names.add(name)
+            else:
+                self._names.discard(name)
+
+    async def GetJob(  # noqa: N802
+        self, request: job_pb2.GetJobRequest, context: CallContext
+    ) -> job_pb2.GetJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        job = require_job(self._replica.state, name)
+        proto = _convert.job(self._replica.state, job)
+        proto.waits_for = self._oldest_waits_for(name)
+        after = nsmallest(DEPENDANTS_SHOWN, self._replica.state.dependants.get(name, ()))
+        return job_pb2.GetJobResponse(job=proto, dependants=after)
+
+    def _oldest_waits_for(self, job: str) -> str:
+        """Why the oldest waiting run of a job waits, for people; "" when none does."""
+        state = self._replica.state
+        oldest = next(iter(state.pending.get(job, ())), None)
+        if oldest is None:
+            retrying = (name for name in state.active.get(job, ()) if name in state.waiting)
+            oldest = next(retrying, None)
+        return "" if oldest is None else self._waits_for(state.runs[oldest])
+
+    async def ListJobs(  # noqa: N802
+        self, request: job_pb2.ListJobsRequest, context: CallContext
+    ) -> job_pb2.ListJobsResponse:
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=False)
+        wanted = job_filter(request.filter, faults)
+        size = admission.page_size(
+            request.page_size,
+            faults,
+            default=admission.PAGE_SIZE_DEFAULT,
+            most=admission.PAGE_SIZE_MAX,
+        )
+        faults.refuse_if_any()
+        parameters = ("ListJobs", request.parent, request.filter)
+        position = decode_token(request.page_token, *parameters)
+        await self._fresh(request.stale_ok, context)
+        response = job_pb2.ListJobsResponse()
+        page = Page(size)
+        first = f"{parent.namespace}/" if parent.namespace else ""
+        async for name in self._names_after(position[1] if position else first):
+            if not parent.holds(name):
+                break
+            job = self._replica.state.job(name)
+            if job is None or not wanted.matches(job, self._replica.state):
+                continue
+            proto = _convert.job(self._replica.state, job)
+            if not page.takes(proto.ByteSize()):
+                before = response.jobs[-1].name
+                response.next_page_token = encode_token((0, before), *parameters)
+                break
+            response.jobs.append(proto)
+        return response
+
+    async def _names_after(self, name: str) -> AsyncIterator[str]:
+        """The names of jobs in order, those that are added meanwhile included where they belong."""
+        pace = self._slices.begin()
+        while names := self._names.after(name, most=SCAN_NAMES):
+            for at, name in enumerate(names):  # noqa: PLR1704 -- goes on after the last one
+                if at % LOOK_EVERY == 0:
+                    await pace.look()
+                yield name
+
+    async def ListOccurrences(  # noqa: N802
+        self, request: job_pb2.ListOccurrencesRequest, context: CallContext
+    ) -> job_pb2.ListOccurrencesResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        from_ms = to_ms = None
+        if request.HasField("from_time"):
+            from_ms = admission.time_ms(request.from_time, "from_time", faults)
+        if request.HasField("to_time"):
+            to_ms = admission.time_ms(request.to_time, "to_time", faults)
+        size = admission.page_size(
+            request.page_size, faults, default=RANGES_DEFAULT, most=RANGES_MAX
+        )
+        faults.refuse_if_any()
+        parameters = ("ListOccurrences", name, str(from_ms), str(to_ms))
+        position = decode_token(request.page_token, *parameters)
+        await self._fresh(request.stale_ok, context)
+        job = require_job(self._replica.state, name)
+        ledger: Ledger = self._replica.state.ledger[name]
+        response = job_pb2.ListOccurrencesResponse()
+        _convert.put_time(response.floor_time, ledger.floor_ms)
+        _convert.put_time(response.mark_time, job.mark_time_ms)
+        # Copied at once: the ledger grows while a page is walked in slices.
+        ranges = list(ledger.ranges)
+        start = 0 if from_ms is None else bisect_left(ranges, from_ms, key=lambda one: one.to_ms)
+        if position is not None:
+            start = max(start, bisect_right(ranges, position[0], key=lambda one: one.to_ms))
+        page, pace = Page(size), self._slices.begin()
+        for at in range(start, len(ranges)):
+            if at % LOOK_EVERY == 0:
+                await pace.look()
+            stored = ranges[at]
+            if to_ms is not None and stored.from_ms > to_ms:
+                break
+            proto = _convert.occurrences(stored)
+            if not page.takes(proto.ByteSize()):
+                last_ms = ranges[at - 1].to_ms
+                response.next_page_token = encode_token((last_ms, ""), *parameters)
+                break
+            response.ranges.append(proto)
+        return response
+
+    async def AuditJobs(  # noqa: N802
+        self, request: job_pb2.AuditJobsRequest, context: CallContext
+    ) -> job_pb2.AuditJobsResponse:
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        from_ms = to_ms = None
+        if request.HasField("from_time"):
+            from_ms = admission.time_ms(request.from_time, "from_time", faults)
+        if request.HasField("to_time"):
+            to_ms = admission.time_ms(request.to_time, "to_time", faults)
+        faults.refuse_if_any()
+        parameters = ("AuditJobs", request.parent, str(from_ms), str(to_ms))
+        position = decode_token(request.page_token, *parameters)
+        await self._fresh(request.stale_ok, context)
+        if parent.job:
+            require_job(self._replica.state, parent.job)
+        audits, following = await audit_page(
+            self._replica.state,
+            self._audited_names(parent, position),
+            parent,
+            position=position,
+            after_ms=from_ms,
+            until_ms=to_ms,
+            pace=self._slices.begin(),
+        )
+        response = job_pb2.AuditJobsResponse(audits=audits)
+        if following is not None:
+            response.next_page_token = encode_token(following, *parameters)
+        return response
+
+    async def _audited_names(
+        self, parent: admission.Parent, position: Position | None
+    ) -> AsyncIterator[str]:
+        """The names of jobs in order, from the first of the parent or the position's on."""
+        first = parent.job or (position[1] if position else "")
+        if first:
+            yield first
+        if parent.job:
+            return
+        begin = f"{parent.namespace}/" if parent.namespace else ""
+        async for name in self._names_after(first or begin):
+            yield name
+
+    async def ExplainOccurrence(  # noqa: N802
+        self, request: job_pb2.ExplainOccurrenceRequest, context: CallContext
+    ) -> job_pb2.ExplainOccurrenceResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        time_ms, local = 0, None
+        if request.HasField("time") == bool(request.local_time):
+            faults.add("time", "give either an instant or a local time")
+        elif request.local_time:
+            local = local_time(request.local_time, "local_time", faults)
+        else:
+            time_ms = admission.time_ms(request.time, "time", faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        job = require_job(self._replica.state, name)
+        instants, note = [time_ms], None
+        if local is not None:
+            instants, note = instants_of(job, local)
+        response = job_pb2.ExplainOccurrenceResponse()
+        for instant_ms in instants:
+            story = explain(
+                self._replica.state,
+                name,
+                instant_ms,
+                now_ms=self._replica.clock.now_ms(),
+                waits_for=self._waits_for,
+            )
+            if note is not None:
+                story = dataclasses.replace(story, steps=(note, *story.steps))
+            response.explanations.append(explanation(story))
+        return response

@@ -1,0 +1,430 @@
+"""Creates, updates, applies, deletes, pauses and resumes jobs.
+
+A change is planned on the leader's present state, proposed, and checked by the state machine
+against what it finds; when the job has moved meanwhile the plan is made again. An answer that
+writes nothing ("no such job", "no difference") is given only after a read barrier, so it is never
+that of a node which has lost its office without having noticed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import cast
+
+from msgspec.structs import replace
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.core import command as commands
+from tocsin_node.core.command import Command, Plan, RequestKey
+from tocsin_node.core.model import Job, JobSpec, ScheduleKind, utc_name
+from tocsin_node.core.rules import calendars as calendar_rules
+from tocsin_node.core.rules import dependants
+from tocsin_node.core.rules.zones import bare, with_rules
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.zones import ZoneKeeper
+from tocsin_node.planning import planner
+from tocsin_node.replica import Replica
+from tocsin_node.schedule import jitter_ms
+from tocsin_node.service import _convert, status
+from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs import _apply
+from tocsin_node.service.jobs._creating import Shapes, Wanted
+from tocsin_node.service.jobs._lookup import job_not_found, require_job
+
+
+class JobWrites(ServiceBase):
+    """The RPCs of JobService that change job definitions."""
+
+    def __init__(
+        self, replica: Replica, zones: ZoneKeeper, may_plan_zones: Callable[[], bool]
+    ) -> None:
+        super().__init__(replica)
+        self._zones = zones
+        self._may_plan_zones = may_plan_zones
+        self._reader = _apply.Reader(replica.config)
+        self._shapes = Shapes(lambda: replica.state, self._resolved)
+
+    async def CreateJob(  # noqa: N802
+        self, request: job_pb2.CreateJobRequest, context: CallContext
+    ) -> job_pb2.CreateJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.job.name, "job.name", faults)
+        spec = admission.job_spec(request.job, faults, self._replica.config)
+        key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
+        faults.refuse_if_any()
+
+        def decide() -> Command | Known:
+            if self._repeated(key) is None:
+                if self._replica.state.job(name) is not None:
+                    raise _job_exists(name)
+                self._validate(name, spec, None)
+                if request.validate_only:
+                    return Known(_convert.definition(name, spec))
+            return self._create(key, name, spec)
+
+        if not request.validate_only:
+            await self._zones.know([spec], timeout=context.timeout_s())
+        job = await self._change(decide, context)
+        return job_pb2.CreateJobResponse(job=self._shown(job, name))
+
+    async def UpdateJob(  # noqa: N802
+        self, request: job_pb2.UpdateJobRequest, context: CallContext
+    ) -> job_pb2.UpdateJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.job.name, "job.name", faults)
+        spec = admission.job_spec(request.job, faults, self._replica.config)
+        etag = admission.etag(request.job.etag, "job.etag", faults)
+        key = self._key(
+            context,
+            "UpdateJob",
+            request.request_id,
+            faults,
+            name,
+            spec,
+            etag,
+            request.allow_missing,
+        )
+        faults.refuse_if_any()
+
+        def decide() -> Command | Known:
+            index = self._repeated(key)
+            job = self._replica.state.job(name)
+            if index is not None:
+                if job is None:
+                    raise job_not_found(name)
+                return Known(self._updated(job, created=job.uid == index, changed=True))
+            if job is None:
+                if not request.allow_missing or etag:
+                    raise job_not_found(name)
+                self._validate(name, spec, None)
+                if request.validate_only:
+                    proposed = _convert.definition(name, spec)
+                    return Known(
+                        job_pb2.UpdateJobResponse(job=proposed, created=True, changed=True)
+                    )
+                return self._create(key, name, spec)
+            _check_etag(job, etag)
+            if _asks_for(job.spec, spec):
+                return Known(self._updated(job, created=False, changed=False))
+            self._validate(name, spec, job.spec)
+            if request.validate_only:
+                proposed = _convert.definition(name, spec)
+                return Known(job_pb2.UpdateJobResponse(job=proposed, changed=True))
+            return self._update(key, job, spec)
+
+        if not request.validate_only:
+            await self._zones.know([spec], timeout=context.timeout_s())
+        changed = await self._change(decide, context, name=name)
+        if isinstance(changed, job_pb2.UpdateJobResponse):
+            return changed
+        job = _live(changed, name)
+        return self._updated(job, created=job.uid == job.version, changed=True)
+
+    async def ApplyJobs(  # noqa: N802
+        self, request: job_pb2.ApplyJobsRequest, context: CallContext
+    ) -> job_pb2.ApplyJobsResponse:
+        faults = Violations()
+        admission.request_id(request.request_id, faults)
+        count, by_column = len(request.jobs), len(request.columns.names)
+        if count and by_column:
+            faults.add("columns", "a request has either jobs or columns")
+        elif not 1 <= count + by_column <= _apply.JOBS_MAX:
+            allowed = f"1 to {_apply.JOBS_MAX}"
+            faults.add("jobs", f"got {count + by_column} jobs, allowed: {allowed}")
+        faults.refuse_if_any()
+        wanted: list[Wanted | RequestError] = []
+        read = self._read(request.jobs) if count else self._reader.read_columns(request.columns)
+        for number, one in enumerate(read):
+            wanted.append(one)
+            if number % _apply.LOOK_EVERY == _apply.LOOK_EVERY - 1:
+                await asyncio.sleep(0)
+        shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
+        await self._zones.know(shapes.values(), timeout=context.timeout_s())
+        for one in wanted if self._replica.state.wide_active else ():
+            if isinstance(one, Wanted):
+                await self._reach(one.name, context)
+        applying = _apply.Applying(
+            self._replica,
+            request.request_id,
+            sent_ms=min(context.request_time_ms, self._replica.clock.now_ms()),
+            timeout_s=context.timeout_s(),
+        )
+        outcomes = await applying.apply(
+            wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
+        )
+        response = job_pb2.ApplyJobsResponse(reads_columns=True)
+        if by_column and all(outcome.created for outcome in outcomes):
+            response.all_created = True
+            return response
+        asked = request.columns.names or [job.name for job in request.jobs]
+        for name, one, outcome in zip(asked, wanted, outcomes, strict=True):
+            result = response.results.add(
+                name=one.name if isinstance(one, Wanted) else name,
+                created=outcome.created,
+                changed=outcome.changed,
+            )
+            if outcome.refusal is not None:
+                result.status.CopyFrom(status.to_status(outcome.refusal, status.ITEM_BYTES_MAX))
+                await asyncio.sleep(0)  # shortening many long errors must not delay heartbeats
+        return response
+
+    def _read(self, jobs: Iterable[job_pb2.Job]) -> Iterator[Wanted | RequestError]:
+        for number, job in enumerate(jobs):
+            try:
+                yield self._reader.read(job, f"jobs[{number}]")
+            except RequestError as refusal:
+                yield refusal
+
+    def _decide_applied(self, wanted: Wanted) -> _apply.Item | None:
+        """The command that makes a job what is wanted; None if it is."""
+        job = self._replica.state.job(wanted.name)
+        if job is None:
+            if wanted.etag:
+                raise job_not_found(wanted.name)
+            self._validate(wanted.name, wanted.shape, None, in_batch=True)
+            return self._create_alike(wanted)
+        _check_etag(job, wanted.etag)
+        spec = wanted.spec
+        if _asks_for(job.spec, spec):
+            return None
+        self._validate(wanted.name, spec, job.spec, in_batch=True)
+        return self._update(_apply.NO_REQUEST, job, spec)
+
+    async def DeleteJob(  # noqa: N802
+        self, request: job_pb2.DeleteJobRequest, context: CallContext
+    ) -> job_pb2.DeleteJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        etag = admission.etag(request.etag, "etag", faults)
+        key = self._key(
+            context, "DeleteJob", request.request_id, faults, name, etag, request.cancel_active_runs
+        )
+        faults.refuse_if_any()
+        await self._change(
+            lambda: commands.DeleteJob(key, name, etag, request.cancel_active_runs), context
+        )
+        return job_pb2.DeleteJobResponse()
+
+    async def PauseJob(  # noqa: N802
+        self, request: job_pb2.PauseJobRequest, context: CallContext
+    ) -> job_pb2.PauseJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        note = admission.note(request.note, "note", faults)
+        key = self._key(context, "PauseJob", request.request_id, faults, name, note)
+        faults.refuse_if_any()
+
+        def decide() -> Command | Known:
+            repeated = self._repeated(key) is not None
+            job = require_job(self._replica.state, name)
+            if job.paused and (note in ("", job.pause_note) or repeated):
+                return Known(job)
+            if job.paused:
+                # The mark stands still: what the pause has passed over is decided on resuming.
+                plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
+                return commands.PauseJob(
+                    key, name, job.uid, job.version, job.mark_time_ms, note, (), plan
+                )
+            calendars = self._replica.state.calendars_of(job.spec)
+            decisions, plan = planner.settle(job, self._planning_ms(job.spec), calendars)
+            return commands.PauseJob(
+                key, name, job.uid, job.version, job.mark_time_ms, note, decisions, plan
+            )
+
+        job = await self._change(decide, context, name=name)
+        return job_pb2.PauseJobResponse(job=self._shown(job, name))
+
+    async def ResumeJob(  # noqa: N802
+        self, request: job_pb2.ResumeJobRequest, context: CallContext
+    ) -> job_pb2.ResumeJobResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        key = self._key(context, "ResumeJob", request.request_id, faults, name)
+        faults.refuse_if_any()
+
+        def decide() -> Command | Known:
+            self._repeated(key)
+            job = require_job(self._replica.state, name)
+            if not job.paused:
+                return Known(job)
+            calendars = self._replica.state.calendars_of(job.spec)
+            decisions, plan = planner.resume(job, self._planning_ms(job.spec), calendars)
+            return commands.ResumeJob(
+                key, name, job.uid, job.version, job.mark_time_ms, decisions, plan
+            )
+
+        job = await self._change(decide, context, name=name)
+        return job_pb2.ResumeJobResponse(job=self._shown(job, name))
+
+    def _create(self, key: RequestKey, name: str, spec: JobSpec) -> commands.CreateJob:
+        planned = self._resolved(spec)
+        calendars = self._replica.state.calendars_of(planned)
+        decisions, plan = planner.first(name, planned, self._planning_ms(planned), calendars)
+        return commands.CreateJob(key, name, planned, decisions, plan)
+
+    def _create_alike(self, wanted: Wanted) -> commands.CreateJob:
+        """As `_create`, with what is the same for all jobs of a shape worked out once."""
+        if wanted.shape.exclusions:
+            return self._create(_apply.NO_REQUEST, wanted.name, wanted.spec)
+        planned = self._shapes.planned(wanted.shape)
+        decisions, plan = planner.first(wanted.name, planned, self._planning_ms(planned))
+        if wanted.payload:
+            planned = replace(planned, payload=wanted.payload)
+        return commands.CreateJob(_apply.NO_REQUEST, wanted.name, planned, decisions, plan)
+
+    def _create_together(
+        self, key: RequestKey, wanted: Sequence[Wanted]
+    ) -> commands.CreateJobs | None:
+        """The one command that creates all of these; None if each is to be decided for itself."""
+        if not self._replica.clock.is_known or not self._may_plan_zones():
+            return None
+        return self._shapes.create(key, wanted, self._replica.clock.now_ms())
+
+    def _resolved(self, spec: JobSpec, before: JobSpec | None = None) -> JobSpec:
+        """The definition with the present versions of its calendars, and rules of its zones.
+
+        Args:
+            before: of the job until now: what its schedules keep after a change of rules stays.
+
+        Raises:
+            RequestError: CALENDAR_NOT_FOUND.
+        """
+        state = self._replica.state
+        _require_calendars(state, spec)
+        kept = {bare(one): one for one in before.schedules} if before is not None else {}
+        schedules = tuple(with_rules(state, kept.get(one, one)) for one in spec.schedules)
+        return replace(spec, schedules=schedules, calendars=state.current_calendars(spec) or ())
+
+    def _update(self, key: RequestKey, job: Job, spec: JobSpec) -> commands.UpdateJob:
+        now_ms = self._planning_ms(job.spec, spec)
+        _refuse_new_past_times(job.spec, spec, now_ms)
+        state = self._replica.state
+        decisions, _ = planner.settle(job, now_ms, state.calendars_of(job.spec))
+        planned = self._resolved(spec, job.template)
+        plan = planner.plan_after(
+            job.name,
+            planned,
+            anchor_time_ms=job.anchor_time_ms,
+            mark_time_ms=now_ms,
+            calendars=state.calendars_of(planned),
+        )
+        return commands.UpdateJob(
+            key, job.name, job.uid, job.version, job.mark_time_ms, planned, decisions, plan
+        )
+
+    def _planning_ms(self, *specs: JobSpec) -> int:
+        """Cluster time, for a plan of such jobs.
+
+        Raises:
+            RequestError: it is not known, or this node's time zone database is older than the
+            cluster's.
+        """
+        if not self._replica.clock.is_known:
+            raise RequestError(
+                "CLOCK_UNKNOWN",
+                "cluster time is not known yet, so nothing can be planned; tocsin cluster status "
+                "says why, and tocsin cluster clock trust NODE ends it",
+            )
+        if any(map(planner.needs_zones, specs)) and not self._may_plan_zones():
+            raise RequestError(
+                "TZDATA_TOO_OLD",
+                "the leader's time zone database is older than the one that the cluster plans "
+                f"with ({self._replica.state.tzdata}); update it on that node",
+            )
+        return self._replica.clock.now_ms()
+
+    def _validate(
+        self, name: str, spec: JobSpec, before: JobSpec | None, *, in_batch: bool = False
+    ) -> None:
+        """Checks a definition against the state and the clock, for single and batch writes.
+
+        `_create_together` skips this: it accepts no job with dependencies, calendars or past times.
+
+        Args:
+            before: the definition being replaced; None for a new job.
+            in_batch: leave dependencies to the state machine, because an upstream job may be
+                created earlier in the same batch.
+        """
+        state = self._replica.state
+        rejected = None if in_batch else dependants.refusal(state, name, spec, before)
+        if rejected is not None:
+            raise status.of_rejected(rejected)
+        _require_calendars(state, spec)
+        if before is None:
+            _refuse_past_deadlines(name, spec, self._replica.clock.now_ms())
+
+    def _shown(self, changed: object, name: str) -> job_pb2.Job:
+        if isinstance(changed, job_pb2.Job):
+            return changed
+        return _convert.job(self._replica.state, _live(changed, name))
+
+    def _updated(self, job: Job, *, created: bool, changed: bool) -> job_pb2.UpdateJobResponse:
+        proto = _convert.job(self._replica.state, job)
+        return job_pb2.UpdateJobResponse(job=proto, created=created, changed=changed)
+
+
+def _live(changed: object, name: str) -> Job:
+    """The job that a command yielded; a repeated one may find it deleted since."""
+    if changed is None or cast("Job", changed).deleted:
+        raise job_not_found(name)
+    return cast("Job", changed)
+
+
+def _asks_for(stored: JobSpec, spec: JobSpec) -> bool:
+    """Whether a stored definition is what is asked for, whatever its calendars are like now."""
+    if stored.calendars or any(one.rules for one in stored.schedules):
+        stored = replace(stored, calendars=(), schedules=tuple(map(bare, stored.schedules)))
+    return stored == spec
+
+
+def _require_calendars(state: State, spec: JobSpec) -> None:
+    for name in spec.exclusions:
+        if name not in state.calendars:
+            raise status.of_rejected(calendar_rules.not_found(name))
+
+
+def _check_etag(job: Job, etag: int) -> None:
+    if etag and etag != job.version:
+        raise RequestError(
+            "ETAG_MISMATCH",
+            f"job {job.name} was changed since its etag {etag} was read; it is at {job.version}",
+            detail={"current_etag": str(job.version), "job": job.name},
+        )
+
+
+def _refuse_new_past_times(before: JobSpec, after: JobSpec, now_ms: int) -> None:
+    """A changed job plans on from now, so that a new time in the past would silently never come."""
+    known = {each.at_time_ms for each in before.schedules}
+    for number, each in enumerate(after.schedules):
+        past = each.kind is ScheduleKind.AT and each.at_time_ms <= now_ms
+        if past and each.at_time_ms not in known:
+            raise refuse_field(
+                f"job.schedules[{number}].at",
+                utc_name(each.at_time_ms),
+                "a time in the future when a job is changed; trigger it to run it now",
+            )
+
+
+def _refuse_past_deadlines(name: str, spec: JobSpec, now_ms: int) -> None:
+    """A new job's time in the past runs at once, unless its own start deadline forbids that."""
+    if spec.start_deadline_ms is None:
+        return
+    for number, each in enumerate(spec.schedules):
+        due_ms = each.at_time_ms + jitter_ms(name, spec.jitter_ms)
+        if each.kind is ScheduleKind.AT and due_ms + spec.start_deadline_ms < now_ms:
+            late_s = (now_ms - due_ms) // 1_000
+            raise refuse_field(
+                f"job.schedules[{number}].at",
+                f"{utc_name(each.at_time_ms)}, {late_s} s ago",
+                f"a time at most start_deadline ({spec.start_deadline_ms // 1_000} s) in the past, "
+                "since a run of it could not start any more",
+            )
+
+
+def _job_exists(name: str) -> RequestError:
+    message = f"job {name} exists; apply it instead to change it"
+    return RequestError("JOB_EXISTS", message, detail={"job": name})

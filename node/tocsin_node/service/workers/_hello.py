@@ -1,0 +1,78 @@
+"""Validates a worker's Hello frame and builds its session."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from tocsin.v1 import worker_pb2
+from tocsin_node.admission import Violations
+from tocsin_node.leader.dispatch.dispatcher import Outlet, Session
+from tocsin_node.service.workers._reports import (
+    RUN_NAME_LENGTH_MAX,
+)
+
+NAME_LENGTH_MAX = 128
+QUEUES_MAX = 100
+HANDLERS_MAX = 1_000
+SLOTS_MAX = 10_000
+HELD_MAX = 10_000  # leases in one frame; a worker asks for no more than it may name
+LABELS_MAX = 32
+
+
+def session_of(hello: worker_pb2.Hello, *, outlet: Outlet, now_ms: int) -> Session:
+    """The session that a Hello opens.
+
+    Raises:
+        RequestError: with everything that is wrong in it.
+    """
+    faults = Violations()
+    check_name(faults, "hello.worker_id", hello.worker_id)
+    check_name(faults, "hello.instance_id", hello.instance_id)
+    queues = tuple(dict.fromkeys(hello.queues)) or ("default",)
+    handlers = tuple(dict.fromkeys(hello.handlers))
+    for field, names, most in (
+        ("hello.queues", queues, QUEUES_MAX),
+        ("hello.handlers", handlers, HANDLERS_MAX),
+    ):
+        if not 1 <= len(names) <= most:
+            faults.expected(field, f"{len(names)} names", f"1 to {most} names")
+            continue
+        for name in names:
+            check_name(faults, field, name)
+    if not 1 <= hello.slots <= SLOTS_MAX:
+        faults.expected("hello.slots", hello.slots, f"1 to {SLOTS_MAX}")
+    if len(hello.held) > HELD_MAX:
+        faults.expected("hello.held", f"{len(hello.held)} leases", f"at most {HELD_MAX}")
+    elif not all(1 <= len(lease.run) <= RUN_NAME_LENGTH_MAX for lease in hello.held):
+        allowed = f"runs of 1 to {RUN_NAME_LENGTH_MAX} characters"
+        faults.expected("hello.held", "another one", allowed)
+    if hello.sdk:
+        check_name(faults, "hello.sdk", hello.sdk)
+    _check_labels(faults, hello.labels)
+    faults.refuse_if_any()
+    return Session(
+        worker_id=hello.worker_id,
+        instance_id=hello.instance_id,
+        queues=queues,
+        handlers=handlers,
+        slots=hello.slots,
+        sdk=hello.sdk,
+        labels=dict(hello.labels),
+        outlet=outlet,
+        last_heartbeat_time_ms=now_ms,
+    )
+
+
+def check_name(faults: Violations, field: str, name: str) -> None:
+    """Names are logged: one with a line break in it could write lines of its own."""
+    if not 1 <= len(name) <= NAME_LENGTH_MAX or not name.isprintable():
+        faults.expected(field, name, f"1 to {NAME_LENGTH_MAX} printable characters")
+
+
+def _check_labels(faults: Violations, labels: Mapping[str, str]) -> None:
+    if len(labels) > LABELS_MAX:
+        faults.expected("hello.labels", f"{len(labels)} labels", f"at most {LABELS_MAX}")
+    for key, value in labels.items():
+        if not 1 <= len(key) <= NAME_LENGTH_MAX or len(value) > NAME_LENGTH_MAX:
+            allowed = f"keys and values of at most {NAME_LENGTH_MAX} characters"
+            faults.expected("hello.labels", f"{key}={value}", allowed)

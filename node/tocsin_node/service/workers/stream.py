@@ -1,0 +1,523 @@
+"""Sessions of workers: frames in, frames out. What they mean, the leader loops decide.
+
+    worker --Hello--> a node that does not lead --> Redirect, end
+                      the leader, confirmed by a majority --> Welcome, then frames until either ends
+
+Owns the form and the pace of a session: it checks what a worker sends, answers a heartbeat only
+after a round that confirms leadership, writes reports into the log, sends something every half
+second, takes a worker that was silent for five seconds for gone, and ends the session of one that
+does not read. Refuses to renew, grant or end anything itself.
+
+With nothing to say the server sends an empty HeartbeatAck, seq 0, which acknowledges nothing: the
+heartbeats of a worker count from 1.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import AsyncIterable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from tocsin.v1 import worker_pb2
+from tocsin_node.admission import RequestError, refuse_field
+from tocsin_node.core.command import Release
+from tocsin_node.core.result import Result
+from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
+from tocsin_node.leader.dispatch.dispatcher import Assigned, Session
+from tocsin_node.raft.errors import OperationTooLarge, RaftError
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.workers._assigning import put_assignments
+from tocsin_node.service.workers._checkpoints import Checkpoints
+from tocsin_node.service.workers._drains import (
+    drain_frame,
+    said_deadline_ms,
+)
+from tocsin_node.service.workers._hello import (
+    HELD_MAX,
+    SLOTS_MAX,
+    session_of,
+)
+from tocsin_node.service.workers._reports import (
+    BATCH_MAX,
+    acknowledgements,
+    check_items,
+    check_reports,
+    commands_of,
+)
+
+if TYPE_CHECKING:
+    from tocsin_node.service.workers.service import WorkerService
+
+
+HELLO_WITHIN_S = 5.0
+PULSE_S = 0.5  # something is sent at least this often
+QUIET_PULSES_MAX = 4  # pulses in a row without a frame, after which nothing is assigned
+SILENT_PULSES_MAX = 10  # the same, after which the worker is taken for gone
+SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with it
+FRAMES_MAX = 1_000  # frames that wait to be read by the worker
+UNBLOCK_AFTER_S = 1.0  # for a last frame to leave, before the call is cut off
+RETRY_S = 0.2  # before a report is proposed again whose outcome is open
+HEARTBEAT_MS_MAX = 1_000
+HEARTBEAT_MS_MIN = 200
+REPORTS_ADVISED = 250  # of them; each frame is one operation of the log
+BATCHES_IN_FLIGHT_MAX = 64  # Completions frames of one worker that are on their way into the log
+
+log = logging.getLogger(__name__)
+
+_Frame = worker_pb2.SessionResponse
+
+
+class _Heard(NamedTuple):
+    """A heartbeat that waits for a round, with what became of each lease that it names."""
+
+    seq: int
+    leases: list[worker_pb2.Lease]
+    named: list[tuple[str, int]]  # the same, as run and token
+    renewed: list[bool]
+
+
+class SessionStream:
+    """One stream of a worker process, from Hello to its end; the outlet of its session."""
+
+    def __init__(
+        self,
+        service: WorkerService,
+        requests: AsyncIterable[worker_pb2.SessionRequest],
+        context: CallContext,
+    ) -> None:
+        self._service = service
+        self._requests = requests
+        self._context = context
+        self._session: Session | None = None
+        self._reads_groups = False  # the worker, as its Hello says
+        self._handler = asyncio.current_task()
+        self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
+        self._backlog_bytes = 0
+        self._wake = asyncio.Event()
+        self._ended = False
+        self._refusal: RequestError | None = None
+        self._silent_pulses = 0
+        self._reads = True  # else the frames of the worker wait for a report to be written
+        self._quiet = False  # nothing was sent since the last pulse
+        self._heartbeats: deque[_Heard] = deque()
+        self._heartbeat_came = asyncio.Event()
+        self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
+        self._report_tasks: set[asyncio.Task[None]] = set()
+        self._checkpoints = Checkpoints(
+            service.replica,
+            lambda acks: self._send(_Frame(checkpoint_acks=acks)),
+            self._name,
+        )
+        self._cut_off: asyncio.TimerHandle | None = None
+        self._was_cut = False
+
+    async def run(self) -> None:
+        """Serves until the session ends.
+
+        Raises:
+            RequestError: the worker broke the rules of the session.
+        """
+        tasks = [
+            asyncio.ensure_future(work)
+            for work in (
+                self._read(),
+                self._guarded(self._acknowledge(), "heartbeats"),
+                self._guarded(self._checkpoints.write(), "checkpoints"),
+                self._guarded(self._beat(), "the pulse"),
+            )
+        ]
+        try:
+            await self._write()
+        except asyncio.CancelledError:
+            if not self._was_cut or self._handler is None:
+                raise  # the worker went, or the server is stopping
+            self._handler.uncancel()
+            self._refusal = RequestError("OVERLOADED", "the worker does not read what it is sent")
+        finally:
+            self._end()
+            if self._cut_off is not None:
+                self._cut_off.cancel()
+            if self._session is not None:
+                self._service.dispatcher.detach(self._session)
+            for task in (*tasks, *self._report_tasks):
+                task.cancel()
+            await asyncio.gather(*tasks, *self._report_tasks, return_exceptions=True)
+        if self._refusal is not None:
+            raise self._refusal
+
+    async def _guarded(self, work: Coroutine[Any, Any, None], what: str) -> None:
+        """Ends the session if a part of it fails: a worker without answers would wait for them."""
+        try:
+            await work
+        except Exception as error:
+            log.exception("%s of worker %s failed, which is a bug", what, self._name())
+            self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
+
+    def _name(self) -> str:
+        return "?" if self._session is None else self._session.worker_id
+
+    # -- out ---------------------------------------------------------------------------------------
+
+    async def _write(self) -> None:
+        while True:
+            while self._outgoing:
+                frame, size_bytes = self._next_frame()
+                await self._context.write(frame)
+                self._backlog_bytes -= size_bytes
+                if size_bytes:
+                    self._service.dispatcher.has_room_again()
+            if self._ended:
+                return
+            self._wake.clear()
+            await self._wake.wait()
+
+    def _next_frame(self) -> tuple[_Frame, int]:
+        """The frame that has waited longest, and what follows it if the worker reads several.
+
+        One entry of the log often is what answers a worker's reports and gives it runs.
+        """
+        first, size_bytes = self._outgoing.popleft()
+        if not (self._outgoing and self._reads_groups and _may_share(first)):
+            return first, size_bytes
+        several = _Frame()
+        several.several.frames.append(first)
+        while (
+            self._outgoing
+            and _may_share(self._outgoing[0][0])
+            and several.ByteSize() < SHARED_BYTES_MAX
+        ):
+            frame, more_bytes = self._outgoing.popleft()
+            several.several.frames.append(frame)
+            size_bytes += more_bytes
+        return several, size_bytes
+
+    def _send(self, frame: _Frame, size_bytes: int = 0) -> None:
+        if self._ended:
+            return
+        if len(self._outgoing) >= FRAMES_MAX:
+            self._end()
+            return
+        self._outgoing.append((frame, size_bytes))
+        self._backlog_bytes += size_bytes
+        self._quiet = False
+        self._wake.set()
+
+    def _end(self, refusal: RequestError | None = None) -> None:
+        """Lets go of the session once what waits has been sent, or soon if nobody reads it."""
+        if self._ended:
+            return
+        self._ended = True
+        self._refusal = refusal
+        self._checkpoints.stop()
+        self._wake.set()
+        loop = asyncio.get_running_loop()
+        self._cut_off = loop.call_later(UNBLOCK_AFTER_S, self._cut)
+
+    def _cut(self) -> None:
+        """A handler that still writes by now waits for a worker that does not read."""
+        log.info("worker %s does not read; its session is cut off", self._name())
+        if self._handler is not None:
+            self._was_cut = True
+            self._handler.cancel()
+
+    async def _beat(self) -> None:
+        """Sends something every pulse, and notices a silent worker.
+
+        Silence is counted in pulses, not on a clock: after this node was frozen, one pulse passes
+        before the frames that came meanwhile are read, not all of them at once. While this side
+        does not read, the worker is not silent, whatever it sends.
+        """
+        while not self._ended:
+            await asyncio.sleep(PULSE_S)
+            if self._reads:
+                self._silent_pulses += 1
+            if self._silent_pulses >= SILENT_PULSES_MAX:
+                log.info("worker %s is silent; its session ends", self._name())
+                self._end()
+            elif self._session is not None:
+                if self._silent_pulses >= QUIET_PULSES_MAX:
+                    self._session.quiet = True
+                if self._quiet:
+                    self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck()))
+                self._quiet = True
+
+    def _hear(self) -> None:
+        self._silent_pulses = 0
+        if self._session is None:
+            return
+        self._service.leases.heard(self._session.instance_id)
+        if self._session.quiet:
+            self._session.quiet = False
+            self._service.dispatcher.has_room_again()
+
+    # -- the outlet of the session -----------------------------------------------------------------
+
+    def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
+        frame = _Frame()
+        size_bytes = put_assignments(frame.assignments, seq, runs, in_groups=self._reads_groups)
+        self._send(frame, size_bytes)
+
+    def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
+        lease = worker_pb2.Lease(run=run, attempt=attempt, fencing_token=token)
+        self._send(_Frame(cancel=worker_pb2.Cancel(lease=lease, reason=reason)))
+
+    def drain(self, reason: str, deadline_ms: int | None) -> None:
+        self._send(_Frame(drain=drain_frame(reason, deadline_ms)))
+
+    def backlog_bytes(self) -> int:
+        return self._backlog_bytes
+
+    def redirect(self) -> None:
+        self._send(self._service.redirect())
+        self._end()
+
+    def replaced(self) -> None:
+        log.info("worker %s opened a newer session", self._name())
+        self._end()
+
+    # -- in ----------------------------------------------------------------------------------------
+
+    async def _read(self) -> None:
+        """Takes in the worker's frames until it has no more, or breaks a rule."""
+        try:
+            frames = aiter(self._requests)
+            try:
+                async with asyncio.timeout(HELLO_WITHIN_S):
+                    first = await anext(frames)
+            except TimeoutError:
+                raise RequestError(
+                    "FIELD_INVALID", "no Hello came; it is the first frame"
+                ) from None
+            await self._greet(first)
+            async for frame in frames:
+                self._hear()
+                if self._ended:
+                    return
+                await self._take(frame)
+        except StopAsyncIteration:
+            pass
+        except RequestError as refusal:
+            self._end(refusal)
+        except RaftError:
+            self.redirect()
+        except Exception as error:
+            if not self._ended:
+                log.exception("a session's frame could not be taken in, which is a bug")
+                self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
+        finally:
+            self._end()
+
+    async def _greet(self, frame: worker_pb2.SessionRequest) -> None:
+        if frame.WhichOneof("msg") != "hello":
+            raise refuse_field("msg", frame.WhichOneof("msg"), "hello as the first frame")
+        service, hello = self._service, frame.hello
+        session = session_of(hello, outlet=self, now_ms=service.replica.clock.now_ms())
+        if hello.incarnation not in ("", service.replica.state.incarnation):
+            # What it holds is of the cluster as it was before a restore: all of it is over.
+            log.warning("worker %s is of another incarnation; it starts anew", hello.worker_id)
+            spoken_for = [False] * len(hello.held)
+        else:
+            spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
+        await service.leases.confirm()
+        self._silent_pulses = 0
+        if not service.leads() or self._ended:
+            self.redirect()
+            return
+        self._disown(hello)
+        self._reads_groups = hello.reads_groups
+        self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
+        self._session = session
+        service.dispatcher.attach(session)
+
+    def _disown(self, hello: worker_pb2.Hello) -> None:
+        """Ends the leases of this worker process that it does not name: it has never heard of them.
+
+        Such an assignment was lost on its way, often with the leader that sent it. Waiting for it
+        to expire would cost time, and an attempt that was never made.
+        """
+        named = {(lease.run, lease.fencing_token) for lease in hello.held}
+        held = self._service.dispatcher.held_by(hello.instance_id)
+        unknown = [
+            Release(run, token, "its worker process came back without it")
+            for run, token in held.items()
+            if (run, token) not in named
+        ]
+        if unknown:
+            self._service.leases.end_soon(unknown)
+
+    def _welcome(self, hello: worker_pb2.Hello, spoken_for: list[bool]) -> worker_pb2.Welcome:
+        """Sorts the leases that the worker holds; those it spoke for may have ended since."""
+        replica = self._service.replica
+        welcome = worker_pb2.Welcome(
+            node_id=replica.engine.node_id,
+            term=replica.engine.term,
+            max_batch=REPORTS_ADVISED,
+            incarnation=replica.state.incarnation,
+            reads_groups=True,
+        )
+        leases = replica.config.leases
+        heartbeat_ms = leases.default_ms // leases.heartbeats_per_lease
+        heartbeat_ms = max(HEARTBEAT_MS_MIN, min(heartbeat_ms, HEARTBEAT_MS_MAX))
+        welcome.heartbeat_interval.FromMilliseconds(heartbeat_ms)
+        for lease, renewed in zip(hello.held, spoken_for, strict=True):
+            if not renewed or not self._holds(lease, hello.instance_id):
+                welcome.lost.append(lease)
+                continue
+            kept = welcome.kept.add(lease=lease)
+            held = replica.state.runs[lease.run].lease
+            assert held is not None, f"{lease.run} is held without a lease"
+            kept.lease_duration.FromMilliseconds(held.duration_ms)
+        return welcome
+
+    def _holds(self, lease: worker_pb2.Lease, instance_id: str) -> bool:
+        return self._service.leases.holds(lease.run, lease.fencing_token, instance_id)
+
+    async def _take(self, frame: worker_pb2.SessionRequest) -> None:
+        session = self._session
+        assert session is not None, "frames are taken in after the greeting"
+        kind = frame.WhichOneof("msg")
+        if kind == "heartbeat":
+            check_items(frame.heartbeat.items, "heartbeat.items", most=HELD_MAX)
+            self._take_heartbeat(session, frame.heartbeat)
+        elif kind == "credit":
+            self._take_credit(session, frame.credit)
+        elif kind == "completions":
+            check_reports(frame.completions)
+            if frame.completions.HasField("credit"):
+                self._take_credit(session, frame.completions.credit)
+            await self._write_to_log(frame.completions)
+        elif kind == "checkpoints":
+            _check_checkpoints(frame.checkpoints)
+            self._checkpoints.take(frame.checkpoints)
+        elif kind == "drain":
+            self._service.dispatcher.drain(session, said_deadline_ms(frame.drain))
+        else:
+            allowed = "credit, heartbeat, completions, checkpoints or drain after hello"
+            raise refuse_field("msg", kind, allowed)
+
+    def _take_credit(self, session: Session, credit: worker_pb2.Credit) -> None:
+        if not 0 <= credit.slots <= SLOTS_MAX:
+            raise refuse_field("credit.slots", credit.slots, f"0 to {SLOTS_MAX}")
+        self._service.dispatcher.credit(
+            session, slots=credit.slots, seen_assign_seq=credit.seen_assign_seq
+        )
+
+    async def _write_to_log(self, completions: worker_pb2.Completions) -> None:
+        """Has reports of the worker written into the log, not too many frames at once."""
+        self._reads = False
+        await self._reports.acquire()
+        self._reads = True
+        task = asyncio.ensure_future(self._report(completions))
+        self._report_tasks.add(task)
+        task.add_done_callback(self._report_done)
+
+    def _report_done(self, task: asyncio.Task[None]) -> None:
+        self._report_tasks.discard(task)
+        self._reports.release()
+
+    # -- heartbeats --------------------------------------------------------------------------------
+
+    def _take_heartbeat(self, session: Session, heartbeat: worker_pb2.Heartbeat) -> None:
+        """Renews at once, since too long is safe; the worker hears of it after a round."""
+        service = self._service
+        session.last_heartbeat_time_ms = service.replica.clock.now_ms()
+        leases = [item.lease for item in heartbeat.items]
+        named = [(lease.run, lease.fencing_token) for lease in leases]
+        renewed = service.leases.renew(named, session.instance_id)
+        progress = service.dispatcher.progress
+        for item, (run, _), kept in zip(heartbeat.items, named, renewed, strict=True):
+            if kept and (item.progress or progress) and math.isfinite(item.progress):
+                progress[run] = min(max(item.progress, 0.0), 1.0)
+        self._heartbeats.append(_Heard(heartbeat.seq, leases, named, renewed))
+        self._heartbeat_came.set()
+
+    async def _acknowledge(self) -> None:
+        """Answers all heartbeats that came before a round, when it is over."""
+        while not self._ended:
+            while not self._heartbeats:
+                self._heartbeat_came.clear()
+                await self._heartbeat_came.wait()
+            waiting = list(self._heartbeats)
+            self._heartbeats.clear()
+            try:
+                await self._service.leases.confirm()
+            except RaftError as error:
+                # Unacknowledged, so the worker counts on nothing; the session is redirected if
+                # this node no longer leads, and has other heartbeats coming if it does.
+                log.info("heartbeats of %s are not acknowledged: %s", self._name(), error)
+                continue
+            for heard in waiting:
+                self._send(_Frame(heartbeat_ack=self._heartbeat_ack(heard)))
+
+    def _heartbeat_ack(self, heard: _Heard) -> worker_pb2.HeartbeatAck:
+        assert self._session is not None, "heartbeats are taken in after the greeting"
+        instance_id, holds = self._session.instance_id, self._service.leases.holds
+        ack = worker_pb2.HeartbeatAck(seq=heard.seq)
+        runs = self._service.replica.state.runs
+        for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
+            if not kept or not holds(run, token, instance_id):  # it may have ended in the round
+                ack.lost.append(lease)
+            elif runs[run].cancel_requested:
+                ack.cancels.add(lease=lease, reason=runs[run].reason)
+        return ack
+
+    # -- reports -----------------------------------------------------------------------------------
+
+    async def _report(self, completions: worker_pb2.Completions) -> None:
+        """Writes reports into the log and acknowledges them once they have been applied."""
+        try:
+            results = await self._propose_reports(completions)
+            acks = acknowledgements(completions, results, in_groups=self._reads_groups)
+            self._send(_Frame(completion_acks=acks))
+        except RequestError as refusal:
+            self._end(refusal)
+        except Exception as error:
+            log.exception("reports could not be taken in, which is a bug")
+            self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
+
+    async def _propose_reports(self, completions: worker_pb2.Completions) -> list[Result]:
+        """Proposes until there is an answer: a report's token makes repeating it harmless.
+
+        Nothing is acknowledged while its outcome is open. When this node no longer leads the
+        session ends, this task with it, and the worker sends its reports to the next leader.
+        """
+        replica, leases = self._service.replica, self._service.leases
+        limit_bytes = replica.config.limits.result_bytes
+        commands = commands_of(completions, result_bytes_max=limit_bytes)
+        releases = [command for command in commands if isinstance(command, Release)]
+        leases.seal(releases)
+        try:
+            while True:
+                try:
+                    return await replica.execute_many(commands, reserved=True)
+                except OperationTooLarge as error:
+                    raise RequestError("PAYLOAD_TOO_LARGE", str(error)) from error
+                except RaftError as error:
+                    log.info("reports of %s are open: %s", self._name(), error)
+                    await asyncio.sleep(RETRY_S)
+        except BaseException:
+            # A sealed lease is renewed by nobody, so its end must not go with the session.
+            if releases and self._service.dispatcher.started:
+                leases.end_soon(releases)
+            raise
+
+
+def _may_share(frame: _Frame) -> bool:
+    """Whether a frame may travel with others: the first and the last of a session go alone."""
+    return not (frame.HasField("welcome") or frame.HasField("redirect"))
+
+
+def _named(lease: worker_pb2.Lease) -> tuple[str, int]:
+    return lease.run, lease.fencing_token
+
+
+def _check_checkpoints(frame: worker_pb2.Checkpoints) -> None:
+    """Raises RequestError for a frame that no worker library sends."""
+    check_items(frame.items, "checkpoints.items", most=BATCH_MAX)
+    for item in frame.items:
+        if len(item.data) > CHECKPOINT_BYTES_MAX:
+            size = f"{len(item.data)} bytes"
+            raise refuse_field("checkpoints.items.data", size, f"at most {CHECKPOINT_BYTES_MAX}")
