@@ -125,7 +125,7 @@ async def test_a_checkpoint_that_is_too_large_is_refused_at_once(kit: Any) -> No
 
     @worker.handler
     def work(ctx: Context) -> None:
-        with pytest.raises(ValueError, match="at most 16384") as caught:
+        with pytest.raises(ValueError, match="limit is 16384") as caught:
             ctx.save_checkpoint(bytes(16 * 1024 + 1))
         refused.append(str(caught.value))
 

@@ -150,7 +150,7 @@ async def test_a_process_whose_lease_is_lost_is_killed_at_once(tmp_path: Path) -
 PARENT = """
 import sys
 from tests.worker import process_handlers
-from tocsin import _process
+from tocsin.worker import _process
 from tocsin.worker._attempt import Retry, _ProcessCall
 from tocsin.worker._session import boottime
 from tocsin.context import Control
