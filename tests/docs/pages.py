@@ -1,70 +1,72 @@
-"""What the pages say can be typed, in their order: blocks of code, and commands in the text."""
-
-from __future__ import annotations
+"""Finds the Markdown pages and their code blocks. CONTRIBUTING.md describes the conventions."""
 
 import re
 import shlex
-import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
+from itertools import pairwise
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGES = ["README.md", "examples/README.md"]
-PAGES += [f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md"))]
+from markdown_it import MarkdownIt
+from markdown_it.token import Token
 
-_PIECE = re.compile(
-    r"^## (?P<title>[^\n]*)$"
-    r"|^ *```(?P<language>\w*)\n(?P<block>.*?)^ *```$"
-    r"|^\n(?P<drawing>(?: {4}[^\n]*\n|\n)+)"
-    r"|`(?P<command>tocsin [^`]+)`",
-    re.MULTILINE | re.DOTALL,
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = sorted(
+    str(path.relative_to(ROOT))
+    for pattern in ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md")
+    for path in ROOT.glob(pattern)
 )
+GENERATED = ("docs/reference/cli.md", "docs/reference/configuration.md")
+WRITTEN = [page for page in PAGES if page not in GENERATED]
+TEST_COMMENT = re.compile(r"<!-- test: (\S+) -->")
 
 
 @dataclass(frozen=True)
-class Piece:
-    """A block of code, or a command between backticks, which has no language."""
-
-    section: str  # the heading that it stands under
+class Block:
     language: str
     text: str
+    has_own_test: bool
 
     @property
     def file(self) -> str:
-        """The name that the first line of a block gives it, as in `# holidays.yaml`."""
+        """The file name in the first line, as in `# holidays.yaml`, or an empty string."""
         named = re.match(r"# (\S+\.\w+)\n", self.text)
         return named[1] if named else ""
 
 
-def pieces(page: str) -> Iterator[Piece]:
-    """All of a page. Code says its language; a block that is only indented is a drawing."""
-    section = ""
-    for found in _PIECE.finditer((ROOT / page).read_text()):
-        if found["title"]:
-            section = found["title"]
-        elif found["block"]:
-            yield Piece(section, found["language"] or "none", textwrap.dedent(found["block"]))
-        elif found["command"]:
-            yield Piece(section, "", " ".join(found["command"].split()))
-        elif found["drawing"].strip():
-            yield Piece(section, "drawing", textwrap.dedent(found["drawing"]))
+@cache
+def tokens(page: str) -> list[Token]:
+    return MarkdownIt().enable("table").parse((ROOT / page).read_text())
 
 
-def commands(block: str) -> Iterator[str]:
-    """The commands of a shell block, without the comments behind them."""
-    begun = ""
-    for line in block.splitlines():
-        begun += line
-        if begun.endswith("\\"):
-            begun = begun[:-1]
-            continue
+def blocks(page: str) -> list[Block]:
+    return [
+        Block(token.info, token.content, bool(TEST_COMMENT.match(before.content.strip())))
+        for before, token in pairwise(tokens(page))
+        if token.type in ("fence", "code_block")
+    ]
+
+
+def block(page: str, part: str) -> str:
+    """The only block that contains `part`, on a page in the docs folder."""
+    (found,) = [each.text for each in blocks(f"docs/{page}") if part in each.text]
+    return found
+
+
+def commands(page: str) -> Iterator[tuple[str, int]]:
+    """The shell commands to run for a page, each with its expected exit code."""
+    script = "".join(b.text for b in blocks(page) if b.language == "sh" and not b.has_own_test)
+    command = ""
+    for line in script.replace("\\\n", "").splitlines():
+        command += line
         try:
-            words = shlex.split(begun, comments=True)
-        except ValueError:  # a quote that goes on
-            begun += "\n"
+            words = shlex.split(command, comments=True)
+        except ValueError:  # The quoted string continues on the next line.
+            command += "\n"
             continue
         if words:
-            yield re.sub(r" +# [^'\"]*$", "", begun)
-        begun = ""
-    assert not begun, begun
+            code = re.search(r" # exits (\d+)", command)
+            yield re.sub(r" +# [^'\"]*$", "", command), int(code[1]) if code else 0
+        command = ""
+    assert not command, f"{page}: unclosed quote in {command}"

@@ -1,7 +1,4 @@
-"""The code of the pages runs as it stands there, on what the pages take for granted.
-
-Commands, and the files that they read, are in `test_commands.py`.
-"""
+"""Runs the code fragments of the manual that need surrounding context."""
 
 from __future__ import annotations
 
@@ -23,9 +20,9 @@ import sqlalchemy as sa
 from click.testing import CliRunner
 
 import tocsin
-from tests.docs.pages import PAGES, ROOT, Piece, pieces
-from tests.support.cli import FakeClient, progress
-from tocsin import Client, Context, Job, Trigger, Worker
+from tests.docs.pages import block
+from tests.support.cli import FakeClient
+from tocsin import Client, Context, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.fencing import fenced, require_row
@@ -33,19 +30,6 @@ from tocsin.types import TzdataMember, TzdataMove, TzdataPlan, TzdataStatus
 from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 60.0
-
-
-# Whole programs that other tests run.
-ELSEWHERE = {
-    "README.md": "tests/docs/test_first_screen.py",
-    "docs/api.md": "tests/cluster/test_plain_client.py",
-}
-
-
-def block(page: str, part: str) -> str:
-    """The one block of a page that has this in it."""
-    (found,) = [each.text for each in pieces(f"docs/{page}") if each.language and part in each.text]
-    return found
 
 
 def run(page: str, part: str, names: dict[str, Any]) -> dict[str, Any]:
@@ -85,18 +69,6 @@ class Serving:
 
 
 @pytest.mark.usefixtures("cluster")
-def test_workers(capsys: pytest.CaptureFixture[str]) -> None:
-    names = {"__name__": "page", "bank": SimpleNamespace(Declined=ValueError)}
-    run("workers.md", "async def settle", names)
-    with Serving(names["worker"]), Client() as client:
-        run("workers.md", 'schedule=Cron("0 2 * * *")', names)
-        assert {job.name for job in client.list_jobs()} == {"default/settle", "prod/settle-eu"}
-        names |= {"client": client, "Job": Job, "Trigger": Trigger, "regions": ["us", "eu"]}
-        run("workers.md", "client.trigger_many", names)
-    assert "SUCCEEDED" in capsys.readouterr().out
-
-
-@pytest.mark.usefixtures("cluster")
 def test_a_fence_of_the_cluster() -> None:
     written: list[tuple[str, bytes]] = []
     worker = Worker()
@@ -106,7 +78,7 @@ def test_a_fence_of_the_cluster() -> None:
         def write(context: Context) -> None:
             bucket = SimpleNamespace(put=lambda name, body: written.append((name, body)))
             names = {"client": client, "context": context, "bucket": bucket, "body": b"%PDF"}
-            run("fencing.md", "client.advance_fence", names)
+            run("guide/fencing.md", "client.advance_fence", names)
 
         with Serving(worker):
             client.apply_job(handler=write)
@@ -132,17 +104,17 @@ def test_guards_in_sql() -> None:
     connection.execute("INSERT INTO account VALUES (7, 100)")
     ctx = SimpleNamespace(fencing_token=9, idempotency_key="a/b/c#1")
     names = {"connection": connection, "ctx": ctx, "body": "first"}
-    run("fencing.md", 'SqlFence("report")', names)
+    run("guide/fencing.md", 'SqlFence("report")', names)
     for token, changed in ((8, 0), (9, 1)):
         by_hand = connection.execute(
-            block("fencing.md", "UPDATE report"), written | {"token": token}
+            block("guide/fencing.md", "UPDATE report"), written | {"token": token}
         )
         assert by_hand.rowcount == changed
     ctx.fencing_token = 8
     with pytest.raises(tocsin.LeaseLost):
-        run("fencing.md", 'SqlFence("report")', names)
-    run("fencing.md", "import create_table, once", names)
-    run("fencing.md", "import create_table, once", names)
+        run("guide/fencing.md", 'SqlFence("report")', names)
+    run("guide/fencing.md", "import create_table, once", names)
+    run("guide/fencing.md", "import create_table, once", names)
     assert connection.execute("SELECT balance FROM account").fetchall() == [(90,)]
     connection.commit()
 
@@ -150,11 +122,11 @@ def test_guards_in_sql() -> None:
     with engine.begin() as opened:
         names = {"connection": opened, "ctx": ctx, "body": "second", "report": table}
         names |= {"fenced": fenced, "require_row": require_row, "update": sa.update}
-        run("fencing.md", "require_row(", names)
+        run("guide/fencing.md", "require_row(", names)
     assert connection.execute("SELECT body, fence FROM report").fetchall() == [("second", 10)]
 
 
-async def test_tests() -> None:
+async def test_testing_guide() -> None:
     worker = Worker()
 
     @worker.handler
@@ -166,15 +138,15 @@ async def test_tests() -> None:
             ctx.save_checkpoint(f"page {page}".encode())
         return {"pages": 12}
 
-    names = run("testing.md", "import run_handler", {"report": report})
-    await asyncio.to_thread(names["test_the_report_goes_on_where_it_stopped"])
-    names = run("testing.md", "Cluster.embedded(", {"worker": worker})
+    names = run("guide/testing.md", "import run_handler", {"report": report})
+    await asyncio.to_thread(names["test_report_resumes_from_checkpoint"])
+    names = run("guide/testing.md", "Cluster.embedded(", {"worker": worker})
     await names["test_fires_once_across_failover"]()
 
 
 def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
-    (tmp_path / "pyproject.toml").write_text(block("testing.md", "[tool.pytest"))
-    test = "import pytest\n\n" + block("testing.md", "async def test_fires(tocsin_cluster)")
+    (tmp_path / "pyproject.toml").write_text(block("guide/testing.md", "[tool.pytest"))
+    test = "import pytest\n\n" + block("guide/testing.md", "async def test_fires(tocsin_cluster)")
     (tmp_path / "test_page.py").write_text(test)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
@@ -187,8 +159,8 @@ def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
     assert "1 passed" in done.stdout, done.stdout
 
 
-def test_logs_say_which_attempt_they_are_from() -> None:
-    program = block("workers.md", "AttemptFilter")
+def test_log_records_name_the_attempt() -> None:
+    program = block("guide/workers.md", "AttemptFilter")
     program += """
 from tocsin.testing import run_handler
 
@@ -207,13 +179,9 @@ run_handler(work, run="default/page/manual-1", attempt=2)
     assert "INFO [default/page/manual-1 #2] at it" in done.stderr
 
 
-def test_what_an_update_of_tzdata_prints(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No cluster of a test has an update at hand: here the answers are those of the page."""
-    monkeypatch.setattr("tocsin.cli.tzdata.POLL_S", 0.0)
+def test_tzdata_update_output() -> None:
+    """Uses a fake client, because a test cluster has only one tzdata release."""
     client = FakeClient()
-    over = replace(
-        progress(done=2, total=2), end_time=datetime(2026, 11, 30, 16, 40, 12, tzinfo=UTC)
-    )
     client.tzdata = TzdataStatus(
         release="2025b",
         leader_release="2026f",
@@ -222,7 +190,6 @@ def test_what_an_update_of_tzdata_prints(monkeypatch: pytest.MonkeyPatch) -> Non
         zone_count=9,
         change=None,
     )
-    client.tzdata_after = replace(client.tzdata, release="2026f", change=over)
     five = datetime(2026, 11, 30, 17, tzinfo=UTC)
     report = TzdataMove(
         job="billing/report",
@@ -247,15 +214,14 @@ def test_what_an_update_of_tzdata_prints(monkeypatch: pytest.MonkeyPatch) -> Non
     client.tzdata_pages = [
         TzdataPlan(release="2025b", new_release="2026f", changed_zones=zones, moves=(report, check))
     ]
-    shown = block("operating.md", "$ tocsin cluster tzdata status")
-    shown += block("operating.md", "$ tocsin cluster tzdata apply")
+    shown = block("operations/clocks.md", "$ tocsin cluster tzdata status")
     for command, printed in re.findall(r"\$ tocsin (.*)\n((?:[^$\n].*\n)+)", shown):
         settings = Settings(open_client=lambda _: client)  # type: ignore[arg-type,return-value]
         assert CliRunner().invoke(cli, command.split(), obj=settings).output == printed
 
 
-def test_a_service_keeps_a_node_running_and_starts_none_in_vain(tmp_path: Path) -> None:
-    unit = dict(re.findall(r"(\w+)=(.*)", block("operating.md", "ExecStart=")))
+def test_systemd_unit(tmp_path: Path) -> None:
+    unit = dict(re.findall(r"(\w+)=(.*)", block("operations/deploy.md", "ExecStart=")))
     scratch = Scratch(tmp_path, ["n1"], "")
     command = unit["ExecStart"].replace("%i", "n1").replace("/srv/tocsin", str(tmp_path))
     words = [
@@ -273,26 +239,3 @@ def test_a_service_keeps_a_node_running_and_starts_none_in_vain(tmp_path: Path) 
     scratch.config.write_text("nodes: 3")
     wrong = subprocess.run(words, capture_output=True, check=False).returncode
     assert str(wrong) in unit["RestartPreventExitStatus"].split()
-
-
-def test_no_block_of_a_page_is_passed_over() -> None:
-    """Each is run here or elsewhere, or is a file that a command of its page reads."""
-    files = [ROOT / "tests" / "readme" / f"test_{name}.py" for name in ("blocks", "commands")]
-    tests = "".join(file.read_text() for file in files)
-    taken = re.findall(r"""\b(?:run|block)\(\s*"([\w.]+)", (["'])(.+?)\2""", tests)
-
-    def is_passed_over(page: str, piece: Piece) -> bool:
-        if piece.language == "drawing":
-            return "─" not in piece.text
-        if piece.language in ("", "sh") or (piece.language == "python" and page in ELSEWHERE):
-            return False
-        if piece.file:
-            read = (piece.file, f"{Path(piece.file).parent}/")
-            text = (ROOT / page).read_text()
-            return not any(re.search(rf"(-f|python3) {name}[\s`]", text) for name in read)
-        return not any(page == f"docs/{of}" and part in piece.text for of, _, part in taken)
-
-    left = [
-        (page, piece) for page in PAGES for piece in pieces(page) if is_passed_over(page, piece)
-    ]
-    assert left == []

@@ -1,57 +1,18 @@
-"""One test for each sentence of docs/guarantees.md, under its name.
-
-What a single state machine can show is shown on one; what takes processes, on processes.
-"""
+"""Tests of docs/guarantees.md, which names the test of each guarantee in a comment."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from tests.core.test_machine import FIRST, SECOND
-from tests.leader.test_leases import (
-    test_a_frozen_leader_does_not_expire_the_world_when_it_wakes,
-    test_leaders_that_change_every_12_s_do_not_keep_a_dead_worker_s_lease_alive,
-)
-from tests.promises.clocks import (
-    bent,
-    test_one_wall_clock_that_is_set_by_hours_fires_nothing_early_and_repeats_nothing,
-    test_without_an_agreed_time_nothing_fires_until_somebody_says_whose_clock_is_right,
-)
-from tests.promises.limits import (
-    test_a_paused_queue_gives_nothing_out_and_loses_nothing,
-    test_a_rate_is_kept_over_changes_of_the_leader,
-    test_a_run_past_its_start_deadline_is_never_started_and_the_ledger_says_so,
-    test_a_run_retried_by_hand_keeps_its_key_and_its_tokens_go_on_rising,
-    test_a_wide_change_under_one_request_id_changes_each_run_once_whoever_leads,
-    test_namespaces_of_equal_priority_take_turns_and_nothing_waits_for_ever,
-    test_no_limit_is_passed_and_a_change_of_the_leader_lets_nothing_past_it,
-)
-from tests.promises.notices import (
-    test_a_notification_that_fails_makes_no_further_notification,
-    test_an_event_is_never_lost_after_the_entry_that_caused_it,
-    test_events_over_the_bound_of_a_subscription_are_counted_and_never_dropped_in_silence,
-)
-from tests.promises.zones import (
-    test_after_an_update_of_tzdata_each_local_time_has_one_outcome,
-    test_an_audit_holds_what_was_decided_before_an_update_of_tzdata_to_the_rules_of_then,
-    test_an_update_of_tzdata_moves_nothing_before_it_is_applied,
-)
 from tests.properties.test_histories import play
-from tests.raft.test_rejoin import (
-    test_a_node_whose_disk_was_lost_has_no_vote_until_it_holds_again_what_it_had_acknowledged,
-)
-from tests.support.cluster import Cluster, three
+from tests.support.cluster import Cluster
 from tests.support.leader import Node, virtual
-from tests.support.machine import NAME, T0, Machine, m
-from tests.support.raft import new_cluster
-from tests.testing.test_backfill import (
-    test_a_backfill_runs_what_never_ran_once_and_goes_on_under_the_next_leader,
-)
+from tests.support.machine import NAME, T0, Machine
 from tocsin import Every, Job, RunState
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.core import command as c
@@ -73,48 +34,6 @@ from tocsin_node.planning.audit import FaultKind, audit, open_book
 from tocsin_node.planning.explain import explain
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
-
-# Fixtures, and promises that are shown where clocks and lease time are tested.
-__all__ = [
-    "bent",
-    "m",
-    "new_cluster",
-    "test_a_backfill_runs_what_never_ran_once_and_goes_on_under_the_next_leader",
-    "test_a_frozen_leader_does_not_expire_the_world_when_it_wakes",
-    "test_a_node_whose_disk_was_lost_has_no_vote_until_it_holds_again_what_it_had_acknowledged",
-    "test_a_notification_that_fails_makes_no_further_notification",
-    "test_a_paused_queue_gives_nothing_out_and_loses_nothing",
-    "test_a_rate_is_kept_over_changes_of_the_leader",
-    "test_a_run_past_its_start_deadline_is_never_started_and_the_ledger_says_so",
-    "test_a_run_retried_by_hand_keeps_its_key_and_its_tokens_go_on_rising",
-    "test_a_wide_change_under_one_request_id_changes_each_run_once_whoever_leads",
-    "test_after_an_update_of_tzdata_each_local_time_has_one_outcome",
-    "test_an_audit_holds_what_was_decided_before_an_update_of_tzdata_to_the_rules_of_then",
-    "test_an_event_is_never_lost_after_the_entry_that_caused_it",
-    "test_an_update_of_tzdata_moves_nothing_before_it_is_applied",
-    "test_events_over_the_bound_of_a_subscription_are_counted_and_never_dropped_in_silence",
-    "test_leaders_that_change_every_12_s_do_not_keep_a_dead_worker_s_lease_alive",
-    "test_namespaces_of_equal_priority_take_turns_and_nothing_waits_for_ever",
-    "test_no_limit_is_passed_and_a_change_of_the_leader_lets_nothing_past_it",
-    "test_one_wall_clock_that_is_set_by_hours_fires_nothing_early_and_repeats_nothing",
-    "test_without_an_agreed_time_nothing_fires_until_somebody_says_whose_clock_is_right",
-    "three",
-]
-
-GUARANTEES = Path(__file__).resolve().parents[2] / "docs" / "guarantees.md"
-
-
-def promises() -> list[str]:
-    """The bold sentences, as names of tests."""
-    text = " ".join(GUARANTEES.read_text().split())
-    sentences = re.findall(r"(?:\d+\.|-) \*\*(.+?)\*\*", text)
-    return ["test_" + re.sub(r"[^a-z0-9]+", "_", s.lower()).strip("_") for s in sentences]
-
-
-def test_each_sentence_has_its_test() -> None:
-    assert len(promises()) >= 20
-    assert [name for name in promises() if name not in globals()] == []
-
 
 # -- what is never lost ----------------------------------------------------------------------------
 

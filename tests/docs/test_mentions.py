@@ -1,7 +1,4 @@
-"""The commands and options that are named anywhere exist: also where nobody can type them.
-
-What can be typed is typed in `test_commands.py`.
-"""
+"""Every command and option that the manual mentions exists, including those in running text."""
 
 from __future__ import annotations
 
@@ -13,11 +10,11 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.docs.pages import ROOT, WRITTEN
 from tocsin.cli import cli
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").glob("*.md"))]
-PAGES += [ROOT / "examples" / "README.md", ROOT / "cluster.yaml", ROOT / "examples" / "pipeline.sh"]
+PAGES = [ROOT / page for page in WRITTEN]
+PAGES += [ROOT / "cluster.yaml", ROOT / "examples" / "pipeline.sh"]
 PAGES += sorted((ROOT / "examples").glob("*.py"))
 
 # What ends a command in a shell.
