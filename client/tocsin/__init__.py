@@ -4,105 +4,109 @@ The public surface of the client; nothing else is promised. `Client` and `AsyncC
 follow jobs, `Worker` runs them, the rest are the values and exceptions that they use.
 """
 
-from tocsin.calendar import (
-    Calendar,
-    CalendarApplied,
-    CalendarDates,
-    CalendarPreview,
-    CalendarStretch,
-    CalendarWindow,
-    OnExcluded,
-    Weekday,
-    WideChangeProgress,
-)
-from tocsin.client import AsyncClient, Client
-from tocsin.client._triggered import (
-    AsyncTriggeredRun,
-    AsyncTriggeredRuns,
-    TriggeredRun,
-    TriggeredRuns,
-)
-from tocsin.context import Context, current
-from tocsin.errors import (
-    AlreadyExists,
-    ApiError,
-    AttemptFailed,
-    Cancelled,
-    ConfigError,
-    Conflict,
-    ControlFlow,
-    DeadlineExceeded,
-    Draining,
-    FailedPrecondition,
-    Fenced,
-    InvalidArgument,
-    LeaseLost,
-    NoLeader,
-    NotAHandler,
-    NotAllowed,
-    NotFound,
-    OutcomeUnknown,
-    Overloaded,
-    Permanent,
-    RetryLater,
-    RevisionCompacted,
-    RunFailed,
-    TimedOut,
-    TocsinError,
-    Unavailable,
-    WaitTimeout,
-)
-from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
-from tocsin.types import (
-    After,
-    AfterCondition,
-    Applied,
-    Attempt,
-    AttemptError,
-    AttemptOutcome,
-    AuditFault,
-    AuditFaultKind,
-    Backfill,
-    Backup,
-    ClusterStatus,
-    Event,
-    EventKind,
-    Explanation,
-    ExplanationStep,
-    Fence,
-    Fire,
-    ItemResult,
-    Job,
-    JobAlert,
-    JobAudit,
-    JobResult,
-    Member,
-    MisfirePolicy,
-    NodeRole,
-    Notify,
-    OccurrenceOutcome,
-    OccurrenceRange,
-    OverlapPolicy,
-    Preview,
-    Queue,
-    QueueKind,
-    RateLimit,
-    Restored,
-    RetryPolicy,
-    Run,
-    RunCause,
-    RunChanges,
-    RunState,
-    Trigger,
-    TzdataApplied,
-    TzdataMember,
-    TzdataMove,
-    TzdataPlan,
-    TzdataStatus,
-    WideChange,
-    WorkerInfo,
-)
-from tocsin.worker import Retry, Worker
+import importlib
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from tocsin.calendar import (
+        Calendar,
+        CalendarApplied,
+        CalendarDates,
+        CalendarPreview,
+        CalendarStretch,
+        CalendarWindow,
+        OnExcluded,
+        Weekday,
+        WideChangeProgress,
+    )
+    from tocsin.client import AsyncClient, Client
+    from tocsin.client._triggered import (
+        AsyncTriggeredRun,
+        AsyncTriggeredRuns,
+        TriggeredRun,
+        TriggeredRuns,
+    )
+    from tocsin.context import Context, current
+    from tocsin.errors import (
+        AlreadyExists,
+        ApiError,
+        AttemptFailed,
+        Cancelled,
+        ConfigError,
+        Conflict,
+        ControlFlow,
+        DeadlineExceeded,
+        Draining,
+        FailedPrecondition,
+        Fenced,
+        InvalidArgument,
+        LeaseLost,
+        NoLeader,
+        NotAHandler,
+        NotAllowed,
+        NotFound,
+        OutcomeUnknown,
+        Overloaded,
+        Permanent,
+        RetryLater,
+        RevisionCompacted,
+        RunFailed,
+        TimedOut,
+        TocsinError,
+        Unavailable,
+        WaitTimeout,
+    )
+    from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
+    from tocsin.types import (
+        After,
+        AfterCondition,
+        Applied,
+        Attempt,
+        AttemptError,
+        AttemptOutcome,
+        AuditFault,
+        AuditFaultKind,
+        Backfill,
+        Backup,
+        ClusterStatus,
+        Event,
+        EventKind,
+        Explanation,
+        ExplanationStep,
+        Fence,
+        Fire,
+        ItemResult,
+        Job,
+        JobAlert,
+        JobAudit,
+        JobResult,
+        Member,
+        MisfirePolicy,
+        NodeRole,
+        Notify,
+        OccurrenceOutcome,
+        OccurrenceRange,
+        OverlapPolicy,
+        Preview,
+        Queue,
+        QueueKind,
+        RateLimit,
+        Restored,
+        RetryPolicy,
+        Run,
+        RunCause,
+        RunChanges,
+        RunState,
+        Trigger,
+        TzdataApplied,
+        TzdataMember,
+        TzdataMove,
+        TzdataPlan,
+        TzdataStatus,
+        WideChange,
+        WorkerInfo,
+    )
+    from tocsin.worker import Retry, Worker
 
 __all__ = [
     "After",
@@ -205,3 +209,34 @@ __all__ = [
     "WorkerInfo",
     "current",
 ]
+
+# Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest module first.
+_MODULES = (
+    "schedule",
+    "calendar",
+    "types",
+    "errors",
+    "context",
+    "client",
+    "client._triggered",
+    "worker",
+)
+
+if not TYPE_CHECKING:  # type checkers would otherwise accept any name
+
+    def __getattr__(name: str) -> object:
+        if name in __all__:
+            for source in _MODULES:
+                module = importlib.import_module(f"tocsin.{source}")
+                if hasattr(module, name):
+                    return globals().setdefault(name, getattr(module, name))
+        elif name.isidentifier() and not name.startswith("_"):
+            try:  # `import tocsin` is enough to use a submodule such as `tocsin.errors`
+                return importlib.import_module(f"tocsin.{name}")
+            except ModuleNotFoundError as error:
+                if error.name != f"tocsin.{name}":
+                    raise
+        raise AttributeError(f"module 'tocsin' has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

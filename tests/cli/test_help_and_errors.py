@@ -56,7 +56,7 @@ def test_help_loads_no_command_and_no_table_library() -> None:
         "import sys; from tocsin.cli import cli\n"
         "try: cli.main(['--help'])\n"
         "except SystemExit: pass\n"
-        "print(*sorted(m for m in sys.modules if m in {'rich', 'yaml', 'pysyncobj'} or"
+        "print(*sorted(m for m in sys.modules if m in {'rich', 'yaml', 'pysyncobj', 'grpc'} or"
         " m.startswith('tocsin.cli.') and not m.startswith('tocsin.cli._')), file=sys.stderr)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -242,11 +242,11 @@ def test_a_job_that_exists_gets_one_answer(tocsin: Tocsin, client: FakeClient) -
 
 def test_what_to_run_is_said_once(tocsin: Tocsin) -> None:
     both = tocsin("job", "create", "x", "--command", "a", "--handler", "b")
-    assert "both of them are given" in both.stderr
+    assert "--command and --handler cannot be used together" in both.stderr
     neither = tocsin("job", "create", "x")
     assert "give --command, --url or --handler" in neither.stderr
     three = tocsin("job", "create", "x", "--command", "a", "--handler", "b", "--url", "http://c/")
-    assert "one of --command, --url and --handler: all of them are given" in three.stderr
+    assert "--command, --url and --handler cannot be used together" in three.stderr
     assert (both.exit_code, neither.exit_code) == (2, 2)
 
 

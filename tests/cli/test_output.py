@@ -14,7 +14,8 @@ from google.protobuf import json_format
 
 from tests.support.cli import NOON, FakeClient, make_job, make_run, make_status
 from tocsin import types
-from tocsin.cli import _duration, _json, _output
+from tocsin._specs import times
+from tocsin.cli import _json, _output
 from tocsin.schedule import At, Cron, DstGap, Every, duration
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 
@@ -123,20 +124,18 @@ def test_text_from_elsewhere_cannot_drive_the_terminal() -> None:
 )
 def test_durations_are_shown_as_they_can_be_written(text: str, shown: str) -> None:
     value = duration(text)
-    assert _duration.shown_duration(value) == shown
+    assert times.shown_duration(value) == shown
     assert duration(shown) == value
 
 
 def test_measured_lengths() -> None:
-    shown = [
-        _duration.shown_elapsed(timedelta(seconds=seconds)) for seconds in (0.4217, 12.34, 302.9)
-    ]
+    shown = [times.shown_elapsed(timedelta(seconds=seconds)) for seconds in (0.4217, 12.34, 302.9)]
     assert shown == ["0.42s", "12.3s", "5m2s"]
-    assert _duration.shown_elapsed(None) == "-"
+    assert times.shown_elapsed(None) == "-"
 
 
 def test_instants_are_shown_in_utc() -> None:
     tokyo = datetime.fromisoformat("2026-11-29T21:00:00.123456+09:00")
-    assert _duration.shown_instant(tokyo) == "2026-11-29 12:00:00Z"
-    assert _duration.shown_instant(tokyo, milliseconds=True) == "2026-11-29 12:00:00.123Z"
-    assert _duration.shown_instant(None) == "-"
+    assert times.shown_instant(tokyo) == "2026-11-29 12:00:00Z"
+    assert times.shown_instant(tokyo, milliseconds=True) == "2026-11-29 12:00:00.123Z"
+    assert times.shown_instant(None) == "-"

@@ -26,24 +26,22 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-import click
 import yaml
 
 from tocsin import _strict_yaml
+from tocsin._specs.errors import SpecError
+from tocsin._specs.job_builder import build_job, schedules_of
+from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
+from tocsin._specs.values import Pairs
 from tocsin._strict_yaml import Fault, join, shown
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
-SCHEDULE_KEYS = ("cron", "every", "at", "tz", "dst_gap", "dst_fold", "start", "end")
-
 _JSON_KEYS = ("args", "http")
 _PAYLOAD_KEYS = ("args", "payload_base64")
 # What a document has beside the options of `tocsin job create`.
 _OWN_KEYS = ("job", "schedules", "args", "http", "payload_base64")
-_NOT_KEYS = frozenset(
-    {"name", "update", "dry_run", "config", "endpoints", "output", "timeout", "utc"}
-)
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
 
@@ -61,10 +59,8 @@ class Document:
         return full_name(self.job.name)
 
 
-class BadDocuments(click.ClickException):
+class BadDocuments(Exception):
     """Everything that is wrong in the files."""
-
-    exit_code = 2
 
     def __init__(self, faults: list[Fault]) -> None:
         super().__init__("; ".join(str(fault) for fault in faults))
@@ -212,8 +208,6 @@ def _nodes(source: str, text: str, faults: list[Fault]) -> Iterator[yaml.Node]:
 
 
 def _job(node: yaml.Node, where: str, faults: list[Fault]) -> Job | None:
-    from tocsin.cli import job as commands  # noqa: PLC0415 - which imports this module
-
     before = len(faults)
     found: list[Fault] = []
     tree = _strict_yaml.tree(node, found)
@@ -235,29 +229,28 @@ def _job(node: yaml.Node, where: str, faults: list[Fault]) -> Job | None:
     if "payload_base64" in tree:
         values["payload_base64"] = tree.pop("payload_base64")
     schedules = tree.pop("schedules", None)
-    options = reader.options(tree, commands.create.params, "")
-    each = _schedules(schedules, reader, commands)
+    options = reader.options(tree, FIELDS, "")
+    each = _schedules(schedules, reader)
     if is_json:
         _add_work(values, options, reader)
     if len(faults) > before:
         return None
     assert isinstance(name, str), "it was found to be text"
     try:
-        made = commands._definition(name, options)
+        made = build_job(name, options)
         return replace(made, schedules=(*made.schedules, *each))
-    except (click.UsageError, ValueError, TypeError) as error:
-        faults.append(Fault(where, _told(error)))
+    except (ValueError, TypeError) as error:
+        faults.append(Fault(where, _with_keys(error)))
         return None
 
 
-def _schedules(value: Any, reader: _Reader, commands: Any) -> list[Any]:
+def _schedules(value: Any, reader: _Reader) -> list[Any]:
     """What `schedules` lists; each item has a cron, an every or an at, and a zone of its own."""
     if value is None:
         return []
     if not isinstance(value, list):
         reader.fault("schedules", f"got {shown(value)}, expected a list")
         return []
-    parameters = [each for each in commands.create.params if each.name in SCHEDULE_KEYS]
     made: list[Any] = []
     for index, item in enumerate(value):
         path = join("schedules", index)
@@ -267,11 +260,11 @@ def _schedules(value: Any, reader: _Reader, commands: Any) -> list[Any]:
         if sum(key in item for key in ("cron", "every", "at")) != 1:
             reader.fault(path, "expected exactly one of cron, every or at")
             continue
-        options = reader.options(item, parameters, path)
+        options = reader.options(item, SCHEDULE_FIELDS, path)
         try:
-            made.extend(commands.schedules_of(options))
-        except (click.UsageError, ValueError) as error:
-            reader.fault(path, _told(error))
+            made.extend(schedules_of(options))
+        except ValueError as error:
+            reader.fault(path, _with_keys(error))
     return made
 
 
@@ -307,7 +300,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
 
 
 class _Reader:
-    """Reads values by the options of `tocsin job create`."""
+    """Parses the fields of one document and collects its errors."""
 
     def __init__(self, where: str, faults: list[Fault]) -> None:
         self._where = where
@@ -317,20 +310,18 @@ class _Reader:
         self._faults.append(Fault(f"{self._where}, {path}", message))
 
     def options(
-        self, tree: Mapping[str, Any], parameters: list[click.Parameter], path: str
+        self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
     ) -> dict[str, Any]:
         """Each option with its value, or with what leaving it out means."""
-        known = {p.name: p for p in parameters if p.name and p.name not in _NOT_KEYS}
-        ctx = click.Context(click.Command("job"))
-        options: dict[str, Any] = {}
-        for key, parameter in known.items():
-            options[key] = self._default(parameter)
+        known = {field.key: field for field in fields}
+        options = {field.key: field.unset for field in fields}
+        for key, field in known.items():
             if tree.get(key) is None:
                 continue
             try:
-                options[key] = self._value(parameter, tree[key], ctx)
-            except (click.UsageError, ValueError) as error:
-                self.fault(join(path, key), _told(error))
+                options[key] = _parsed(field, tree[key])
+            except ValueError as error:
+                self.fault(join(path, key), str(error))
         for key in tree:
             if key not in known:
                 names = sorted([*known, *(() if path else _OWN_KEYS)])
@@ -339,26 +330,20 @@ class _Reader:
                 self.fault(join(path, key), f"there is no such key; {told}")
         return options
 
-    @staticmethod
-    def _default(parameter: click.Parameter) -> Any:
-        if parameter.name in ("labels", "env", "headers"):
-            return {}
-        return () if parameter.multiple else None
 
-    @staticmethod
-    def _value(parameter: click.Parameter, value: Any, ctx: click.Context) -> Any:
-        def one(item: Any) -> Any:
-            if not isinstance(item, str):
-                raise click.BadParameter(f"got {shown(item)}, expected text")
-            return parameter.type.convert(item, parameter, ctx)
+def _parsed(field: Field, value: Any) -> Any:
+    def one(item: Any) -> Any:
+        if not isinstance(item, str):
+            raise SpecError(f"got {shown(item)}, expected text")
+        return field.kind.parse(item)
 
-        if parameter.name in ("labels", "env", "headers"):
-            if not isinstance(value, dict):
-                raise click.BadParameter(f"got {shown(value)}, expected names and values")
-            return {key: one(item or "") for key, item in value.items()}
-        if parameter.multiple:
-            return tuple(one(item) for item in (value if isinstance(value, list) else [value]))
-        return one(value)
+    if isinstance(field.kind, Pairs):
+        if not isinstance(value, dict):
+            raise SpecError(f"got {shown(value)}, expected names and values")
+        return {key: one(item or "") for key, item in value.items()}
+    if field.repeated:
+        return tuple(one(item) for item in (value if isinstance(value, list) else [value]))
+    return one(value)
 
 
 def _json_of(node: yaml.Node, key: str, reader: _Reader) -> Any:
@@ -391,13 +376,9 @@ def _json_value(node: yaml.Node) -> Any:
     return number
 
 
-def _told(error: Exception) -> str:
+def _with_keys(error: Exception) -> str:
     """What is wrong, with the keys of documents where the command line has options."""
-    from tocsin.cli import job as commands  # noqa: PLC0415 - which imports this module
-
-    message = error.message if isinstance(error, click.ClickException) else str(error)
-    for parameter in commands.create.params:
-        for option in parameter.opts:
-            if option.startswith("--"):
-                message = re.sub(rf"{option}(?![\w-])", str(parameter.name), message)
+    message = str(error)
+    for field in FIELDS:
+        message = re.sub(rf"{field.flag}(?![\w-])", field.key, message)
     return message

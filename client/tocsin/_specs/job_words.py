@@ -1,6 +1,6 @@
 """A definition in the keys and values of a document: for `tocsin job diff`, and `job export`.
 
-The opposite direction of `_job_documents`.
+The opposite direction of `job_documents`.
 """
 
 from __future__ import annotations
@@ -9,26 +9,22 @@ import base64
 import json
 import re
 from collections.abc import Mapping
-from datetime import timedelta
 from typing import Any
 
 import yaml
 
-from tocsin.cli._duration import shown_duration, shown_instant
+from tocsin._specs.job_documents import BadDocuments, read_documents
+from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
+from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After, AfterCondition, Job, RetryPolicy
+from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload, ShellPayloadError
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 
 NOTHING = "-"
-
-# Keys whose values are written as numbers, as people write them; documents are read as text anyway.
-_NUMBERS = (
-    *("priority", "catchup_limit", "max_attempts", "retry_factor", "max_runs"),
-    *("max_concurrent", "max_per_key"),
-)
+_UNSET: tuple[object, ...] = (None, "", [], {})
 
 
 def words_of(job: Job) -> dict[str, str]:
@@ -36,7 +32,7 @@ def words_of(job: Job) -> dict[str, str]:
 
     Of the keys that say what to run, only those that a document of this definition would have.
     """
-    values = {**_when(job), **_work(job), **_policies(job)}
+    values = {"schedules": None, "after": None, **_work(job), **_attributes(job)}  # in this order
     return {key: _text(value) for key, value in values.items()}
 
 
@@ -49,23 +45,15 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can say it; the message says what.
     """
-    from tocsin._specs.job_documents import (  # noqa: PLC0415 - a circle
-        BadDocuments,
-        read_documents,
-    )
-
-    policies = _policies(job)
-    usual = _policies(defaults) if defaults is not None else {}
-    said = {key: value for key, value in policies.items() if value != usual.get(key)}
-    for key, of in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
-        if not of:
-            said.pop(key, None)
-    for key in ("overlap", "misfire", "on_excluded"):
-        if said.get(key) == "default":
-            del said[key]
-    rest = {key: _yaml_value(value) for key, value in {**_when(job), **said}.items()}
-    written = {key: value for key, value in rest.items() if value not in (None, "", [], {})}
-    written.update({key: json.loads(written[key]) for key in _NUMBERS if key in written})
+    usual = _attributes(defaults) if defaults is not None else {}
+    written = {
+        key: value
+        for key, value in _attributes(job).items()
+        if value not in _UNSET and value != usual.get(key)
+    }
+    for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
+        if not required:
+            written.pop(key, None)
     why = ""
     for work in _ways_to_say(job):
         document = {"job": job.name, **work, **written}
@@ -110,7 +98,8 @@ def _ways_to_say(job: Job) -> list[dict[str, Any]]:
             work[key] = _reduced(json.loads(work[key])) if key == "http" else json.loads(work[key])
     if "payload" not in work:
         ways.append({key: value for key, value in work.items() if value})
-    ways.append({"handler": job.handler, "payload": job.payload.decode("utf-8", "replace")})
+    if not job.payload.startswith(b"@"):  # in a job file, that would name a file to read
+        ways.append({"handler": job.handler, "payload": job.payload.decode("utf-8", "replace")})
     encoded = base64.b64encode(job.payload).decode()
     ways.append({"handler": job.handler, "payload_base64": encoded})
     return ways
@@ -124,52 +113,11 @@ def _reduced(request: Any) -> Any:
     return {key: value for key, value in request.items() if usual.get(key, ...) != value}
 
 
-def _yaml_value(value: Any) -> Any:
-    """As text, which is how documents are read, but for lists and mappings of it."""
-    if isinstance(value, dict):
-        return {str(key): _yaml_value(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_yaml_value(item) for item in value]
-    return "" if _text(value) == NOTHING else _text(value)
-
-
-def _when(job: Job) -> dict[str, Any]:
+def _attributes(job: Job) -> dict[str, Any]:
+    """The written form of everything but the handler and the payload."""
     return {
         "schedules": [_schedule(schedule) for schedule in job.schedules],
-        "after": [_after(after) for after in job.after],
-    }
-
-
-def _policies(job: Job) -> dict[str, Any]:
-    """All but when, and what is run."""
-    retry = job.retry_policy or RetryPolicy()
-    return {
-        "content_type": job.content_type,
-        "queue": job.queue,
-        "priority": "" if job.priority is None else str(job.priority),  # 0 is one
-        "overlap": job.overlap_policy.lower(),
-        "misfire": job.misfire_policy.lower(),
-        "misfire_grace": job.misfire_grace,
-        "catchup_limit": job.catchup_limit,
-        "max_attempts": retry.max_attempts,
-        "retry_initial": retry.initial_backoff,
-        "retry_max": retry.max_backoff,
-        "retry_factor": f"{retry.backoff_multiplier:g}" if retry.backoff_multiplier else "",
-        "non_retryable": list(retry.non_retryable_errors),
-        "lease": job.lease_duration,
-        "attempt_timeout": job.attempt_timeout,
-        "jitter": job.jitter,
-        "max_runs": job.max_runs,
-        "must_succeed_within": job.must_succeed_within,
-        "start_deadline": job.start_deadline,
-        "max_concurrent": job.max_concurrent_runs,
-        "concurrency_key": job.concurrency_key,
-        "max_per_key": job.max_concurrent_per_key,
-        "exclude": list(job.exclusions),
-        "on_excluded": job.on_excluded.lower(),
-        "notify_on": [] if job.notify is None else [kind.lower() for kind in job.notify.events],
-        "notify_job": [] if job.notify is None else list(job.notify.jobs),
-        "labels": dict(sorted(job.labels.items())),
+        **{field.key: field.written(job) for field in ATTRIBUTE_FIELDS},
     }
 
 
@@ -208,13 +156,6 @@ def _is_object(text: str) -> bool:
         return False
 
 
-def _after(after: After | str) -> str:
-    if isinstance(after, str):
-        return after
-    success = after.condition is AfterCondition.SUCCESS
-    return after.job if success else f"{after.job}:{after.condition.lower()}"
-
-
 def _schedule(schedule: Schedule) -> dict[str, str]:
     if isinstance(schedule, At):
         return {"at": shown_instant(schedule.time)}
@@ -233,11 +174,9 @@ def _schedule(schedule: Schedule) -> dict[str, str]:
 
 
 def _text(value: Any) -> str:
-    if isinstance(value, timedelta):
-        return shown_duration(value)
     if isinstance(value, list | dict) and value:
         shown = yaml.safe_dump(
             value, default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 30
         )
         return str(shown).strip()
-    return NOTHING if value in (None, "", 0, [], {}) else str(value)
+    return NOTHING if value in _UNSET else str(value)

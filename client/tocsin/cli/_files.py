@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
 import click
 
-from tocsin.cli._duration import ParamType
+from tocsin._specs.files import parse_payload, read_bytes, unreadable
+from tocsin.cli._values import ParamType, usage_errors
 
 
-def read_bytes(name: str) -> bytes:
-    """What a file holds, or stdin for `-`.
-
-    Raises:
-        click.UsageError: it cannot be read.
-    """
-    try:
-        return sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
-    except OSError as error:
-        raise _unreadable(name, error) from error
-
-
+@usage_errors()
 def read_text(name: str) -> str:
-    """The same as text, which is UTF-8.
+    """Reads a UTF-8 file, or stdin for `-`.
 
     Raises:
         click.UsageError: it cannot be read, or is no text.
@@ -46,16 +35,26 @@ class _ReadableFile(ParamType):
 
     name = "file"
 
+    @usage_errors()
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
         try:
             with Path(value).open("rb"):
                 return Path(value)
         except OSError as error:
-            raise _unreadable(value, error) from error
+            raise unreadable(value, error) from error
 
 
 READABLE_FILE = _ReadableFile()
 
 
-def _unreadable(name: object, error: OSError) -> click.UsageError:
-    return click.UsageError(f"cannot read {name}: {error.strerror}")
+class _Payload(ParamType):
+    name = "payload"
+
+    @usage_errors()
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> bytes:
+        return value if isinstance(value, bytes) else parse_payload(value)
+
+
+PAYLOAD = _Payload()

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from tocsin.cli._duration import DURATION, show_local
+from tocsin._specs.times import show_local
+from tocsin.cli._values import DURATION
 
 if TYPE_CHECKING:
     from datetime import timedelta

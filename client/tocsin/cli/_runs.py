@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
-from tocsin.cli._duration import shown_elapsed, shown_instant
 from tocsin.types import Attempt, AttemptOutcome, Run, RunState
 
 if TYPE_CHECKING:

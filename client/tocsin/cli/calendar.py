@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._specs.calendar_file import read_calendar
+from tocsin._specs.times import shown_instant
 from tocsin.calendar import Calendar, CalendarDates, CalendarPreview, CalendarWindow
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import BOUND, shown_instant
 from tocsin.cli._files import BadInput, read_text
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
+from tocsin.cli._values import BOUND
 from tocsin.errors import ConfigError
 
 if TYPE_CHECKING:

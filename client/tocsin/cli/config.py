@@ -8,8 +8,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from tocsin._specs.times import shown_duration
 from tocsin.cli import _output
-from tocsin.cli._duration import shown_duration
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import (
     Settings,

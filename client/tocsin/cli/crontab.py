@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._specs.times import known_zone
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import known_zone
 from tocsin.cli._files import read_text
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._values import usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.schedule import Cron
@@ -135,6 +136,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     _finish(settings, plans, steps, gone, options, done=done)
 
 
+@usage_errors()
 def _plan(file: str, options: dict[str, Any]) -> Plan:
     if options["tz"] is not None:
         known_zone(options["tz"])

@@ -6,11 +6,12 @@ from datetime import timedelta
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
-from tocsin.cli._duration import DURATION, shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
+from tocsin.cli._values import DURATION
 from tocsin.types import Fence
 
 

@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import DURATION, shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, labels_callback, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code
+from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
 from tocsin.errors import NotFound, WaitTimeout
 from tocsin.types import EventKind, Job, Notify, RetryPolicy, Run

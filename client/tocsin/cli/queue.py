@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import ParamType, shown_duration
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._output import Column
+from tocsin.cli._values import ParamType
 from tocsin.schedule import duration
 from tocsin.types import Queue, QueueKind, RateLimit
 

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 
 import click
 
+from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import DURATION, shown_elapsed, shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_exists, check_run_name, is_job, parent_of
 from tocsin.cli._numbers import Whole
@@ -25,6 +25,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code, output_of, print_run, took, wait_for
+from tocsin.cli._values import DURATION
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
 
 Function = TypeVar("Function", bound=Callable[..., Any])

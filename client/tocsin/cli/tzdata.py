@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.calendar import WideChangeProgress
 from tocsin.cli import _output
-from tocsin.cli._duration import shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import DURATION, shown_instant
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
@@ -26,6 +26,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli._runs import EXIT_NOT_FINISHED
+from tocsin.cli._values import DURATION
 from tocsin.errors import Unavailable
 from tocsin.types import WorkerInfo
 

@@ -8,11 +8,12 @@ from datetime import datetime
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import BOUND, shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._values import BOUND
 from tocsin.types import Backfill
 
 WATCH_EVERY_S = 1.0

@@ -1,6 +1,6 @@
 """`tocsin job apply`, `diff` and `export`: jobs of files, and how they differ from the stored.
 
-What a file may say is in `_job_documents`; what a definition means, the cluster says.
+What a file may say is in `_specs.job_documents`; what a definition means, the cluster says.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from tocsin._specs.job_documents import (
     layers,
     read_what_is_good,
 )
+from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import document_of, dumped, payload_words, words_of
+from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin._strict_yaml import Fault
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import show_local, shown_duration, shown_instant
-from tocsin.cli._files import read_text
+from tocsin.cli._files import BadInput, read_text
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings, cluster_options, global_options, pass_settings
@@ -48,28 +49,6 @@ NEVER = datetime.max.replace(tzinfo=UTC)
 
 # Why the cluster refuses a job because of others, which documents may be about to change.
 _OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND"})
-
-# What the cluster sets; the rest is the definition.
-_OUT = frozenset(
-    {
-        "active_run_count",
-        "alert",
-        "create_time",
-        "dead_letter_count",
-        "etag",
-        "exclusion_note",
-        "finished",
-        "last_success_time",
-        "mark_time",
-        "next_fire_time",
-        "occurrence_run_count",
-        "pause_note",
-        "paused",
-        "uid",
-        "update_time",
-        "waits_for",
-    }
-)
 
 
 def files_option(function: Function) -> Function:
@@ -111,7 +90,7 @@ def apply(
     read = read_what_is_good(_texts(paths))
     documents = read.good
     if read.faults:
-        raise BadDocuments([*read.faults, *_faults_told(settings, read)])
+        raise BadInput(BadDocuments([*read.faults, *_faults_told(settings, read)]).format_message())
     with settings.client() as client:
         results = _tried(client, documents)
         tried_only = dry_run or not all(result.ok for result in results)
@@ -169,7 +148,7 @@ def diff(ctx: click.Context, settings: Settings, /, *, paths: Sequence[str]) -> 
     """
     read = read_what_is_good(_texts(paths))
     if read.faults:
-        raise BadDocuments([*read.faults, *_faults_told(settings, read)])
+        raise BadInput(BadDocuments([*read.faults, *_faults_told(settings, read)]).format_message())
     with settings.client() as client:
         changes = _changes(client, read.good)
     if settings.output in ("json", "yaml"):
@@ -312,11 +291,11 @@ def _changes(client: Client, documents: Sequence[Document]) -> list[_Change]:
     """What would change, in the order of the documents.
 
     Raises:
-        BadDocuments: the cluster refuses some of them; with all that it refuses.
+        BadInput: the cluster refuses some of them; with all that it refuses.
     """
     tried = _validated_all(client, documents)
     if faults := _refusals(documents, tried):
-        raise BadDocuments(faults)
+        raise BadInput(BadDocuments(faults).format_message())
     return [
         _change(client, document.job, answer)
         for document, answer in zip(documents, tried, strict=True)
@@ -332,9 +311,7 @@ def _change(client: Client, written: Job, applied: Applied) -> _Change:
     changed = {
         field.name: (getattr(old, field.name), getattr(new, field.name))
         for field in fields(Job)
-        if field.name not in _OUT
-        and field.name != "name"
-        and getattr(old, field.name) != getattr(new, field.name)
+        if field.name in DEFINED_ATTRIBUTES and getattr(old, field.name) != getattr(new, field.name)
     }
     (before_times, before_end), (after_times, after_end) = (
         _times(client, before, is_stored=True),

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._duration import BOUND, INSTANT, shown_instant
 from tocsin.cli._json import as_json
 from tocsin.cli._names import parent_of
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._output import Column
+from tocsin.cli._values import BOUND, INSTANT
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.types import (
     AuditFault,

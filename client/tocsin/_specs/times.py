@@ -1,77 +1,51 @@
-"""Durations and instants on the command line: how they are read and how they are shown.
+"""Parses and formats durations and instants.
 
-Reading is exact and never guesses: a duration has units, an instant has a zone or is given one by
-name. Instants are shown in UTC, or in this machine's zone if that was asked for.
+A duration needs a unit, and an instant needs an offset or a named zone. Instants are formatted in
+UTC unless `show_local` selects the local zone.
 """
 
 from __future__ import annotations
 
 import math
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import TYPE_CHECKING, Any
 
-import click
-
-if TYPE_CHECKING:
-    ParamType = click.ParamType[Any]
-else:
-    ParamType = click.ParamType  # generic only since click 8.4
+from tocsin._specs.errors import SpecError
 
 
-class _Duration(ParamType):
-    name = "duration"
+def parse_duration(text: str) -> timedelta:
+    """Parses text such as `90s` or `1h30m`."""
+    from tocsin.schedule import duration  # noqa: PLC0415 - keeps `tocsin --help` quick
 
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> timedelta:
-        from tocsin.schedule import duration  # noqa: PLC0415 - keeps `tocsin --help` quick
-
-        try:
-            return duration(value)
-        except (ValueError, OverflowError) as error:
-            self.fail(str(error), param, ctx)
+    try:
+        return duration(text)
+    except (ValueError, OverflowError) as error:
+        raise SpecError(str(error)) from error
 
 
-class _Instant(ParamType):
-    """ISO 8601 with an offset or Z; without one it is in `zone`, or in what the command names."""
-
-    name = "time"
-
-    def __init__(self, zone: tzinfo | None = None) -> None:
-        self._zone = zone
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> datetime:
-        if isinstance(value, datetime):
-            return value
-        try:
-            found = datetime.fromisoformat(value.strip())
-        except ValueError:
-            self.fail(f"{value!r} is not a time: write it like 2026-11-29T07:00:00Z", param, ctx)
-        return found if found.tzinfo else found.replace(tzinfo=self._zone)
-
-
-DURATION = _Duration()
-INSTANT = _Instant()
-BOUND = _Instant(UTC)  # from where or up to where something is asked for
+def parse_instant(text: str, zone: tzinfo | None = None) -> datetime:
+    """Parses ISO 8601. A time without an offset is in `zone`, or stays naive for `in_zone`."""
+    try:
+        found = datetime.fromisoformat(text.strip())
+    except ValueError:
+        raise SpecError(f"{text!r} is not a time: write it like 2026-11-29T07:00:00Z") from None
+    return found if found.tzinfo else found.replace(tzinfo=zone)
 
 
 def in_zone(value: datetime, zone: str | None, *, option: str) -> datetime:
     """The instant that was meant, in UTC.
 
     Args:
-        value: as INSTANT read it, perhaps without a zone.
+        value: as `parse_instant` read it, perhaps without a zone.
         zone: IANA key to read such a time in; None: the command names none.
         option: what to name in the error.
 
     Raises:
-        click.UsageError: it has no zone and none is named, or the zone is not known.
+        SpecError: it has no zone and none is named, or the zone is not known.
     """
     if value.tzinfo is not None:
         return value.astimezone(UTC)
     if zone is None:
-        raise click.UsageError(
+        raise SpecError(
             f"{option} {value.isoformat()} has no zone: end it in Z or an offset such as +01:00, "
             "or give a time zone (tz)"
         )
@@ -79,13 +53,13 @@ def in_zone(value: datetime, zone: str | None, *, option: str) -> datetime:
 
 
 def known_zone(zone: str) -> tzinfo:
-    """The zone of an IANA key; click.UsageError for what is none."""
+    """The zone of an IANA key; SpecError for what is none."""
     import zoneinfo  # noqa: PLC0415 - only for times without an offset
 
     try:
         return zoneinfo.ZoneInfo(zone)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise click.UsageError(
+        raise SpecError(
             f"unknown time zone {zone!r}: use an IANA name such as Europe/Berlin"
         ) from error
 

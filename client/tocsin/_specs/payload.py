@@ -1,14 +1,11 @@
-"""What a handler is to receive, from the command line: JSON text, a file, or a shell command."""
+"""Validates payloads before they are sent to the cluster."""
 
 from __future__ import annotations
 
 import json
 from typing import Any, Never
 
-import click
-
-from tocsin.cli._duration import ParamType
-from tocsin.cli._files import read_bytes
+from tocsin._specs.errors import SpecError
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
@@ -18,29 +15,11 @@ from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
 
-class _Payload(ParamType):
-    """Bytes: the text itself, `@FILE` for what a file holds, `@-` for stdin."""
-
-    name = "payload"
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> bytes:
-        if isinstance(value, bytes):
-            return value
-        if not value.startswith("@"):
-            return str(value).encode()
-        return read_bytes(value[1:])
-
-
-PAYLOAD = _Payload()
-
-
 def check_stock(handler: str, payload: bytes) -> None:
     """Looks at a payload that a stock worker would be given, as it will.
 
     Raises:
-        click.UsageError: it has a part that there is none of, lacks one, or one is not good.
+        SpecError: it has a part that there is none of, lacks one, or one is not good.
     """
     try:
         if handler == HTTP_HANDLER:
@@ -50,18 +29,18 @@ def check_stock(handler: str, payload: bytes) -> None:
         elif handler == NOTIFY_HANDLER:
             NotifyPayload.from_json_bytes(payload or b"{}")
     except (HttpPayloadError, NotifyPayloadError, ShellPayloadError, TypeError) as error:
-        raise click.UsageError(f"--payload, for handler {handler}: {error}") from error
+        raise SpecError(f"--payload, for handler {handler}: {error}") from error
 
 
 def check_json(payload: bytes, *, option: str = "--payload") -> bytes:
     """The payload as it came, if it is a JSON object.
 
     Raises:
-        click.UsageError: it is not; handlers get its members as arguments, and could not read it.
+        SpecError: it is not; handlers get its members as arguments, and could not read it.
     """
     read = _read_json(payload, option, "quote it for your shell, or give --content-type")
     if not isinstance(read, dict):
-        raise click.UsageError(
+        raise SpecError(
             f"{option} is JSON and no object, of which a handler could be given the members; "
             "for a handler that takes the bytes as they are, give --content-type application/json"
         )
@@ -72,7 +51,7 @@ def check_own(job: Job, payload: bytes) -> None:
     """Looks at a payload that one run of a job is to get in place of the job's.
 
     Raises:
-        click.UsageError: the job's handler reads JSON or is a stock one, and could not use it.
+        SpecError: the job's handler reads JSON or is a stock one, and could not use it.
     """
     if job.content_type == "application/json":
         _read_json(
@@ -98,9 +77,9 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
     try:
         read = json.loads(payload, parse_constant=_no_constant, object_pairs_hook=members)
     except ValueError as error:
-        raise click.UsageError(f"{option} is not JSON ({error}); {advice}") from error
+        raise SpecError(f"{option} is not JSON ({error}); {advice}") from error
     if twice:
-        raise click.UsageError(f"{option} has {twice[0]!r} twice in one object; only one can count")
+        raise SpecError(f"{option} has {twice[0]!r} twice in one object; only one can count")
     return read
 
 

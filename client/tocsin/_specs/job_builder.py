@@ -1,0 +1,144 @@
+"""Builds a `Job` from parsed field values, given as options or in a job file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from tocsin._specs.errors import SpecError
+from tocsin._specs.job_fields import (
+    ATTRIBUTE_FIELDS,
+    FIELDS,
+    SCHEDULE_FIELDS,
+    Field,
+)
+from tocsin._specs.payload import check_json, check_stock
+from tocsin._specs.times import in_zone
+from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
+from tocsin.types import (
+    Job,
+    Notify,
+    RetryPolicy,
+)
+from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
+from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
+from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
+from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
+from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+
+_NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
+
+
+def build_job(name: str, options: Mapping[str, Any]) -> Job:
+    """Builds a job from a value for each of FIELDS.
+
+    Raises:
+        SpecError: the values conflict, or one of them would be ignored.
+    """
+    handler, payload = _work(options)
+    return Job(
+        name=name,
+        handler=handler,
+        payload=payload,
+        schedules=tuple(schedules_of(options)),
+        **attributes_of(ATTRIBUTE_FIELDS, options),
+    )
+
+
+def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns `Job` keyword arguments for the fields that are set."""
+    _check_required(fields, options)
+    groups: dict[str, dict[str, Any]] = {}
+    for field in fields:
+        if options[field.key] != field.unset:
+            parent, _, name = field.attribute.rpartition(".")
+            groups.setdefault(parent, {})[name] = options[field.key]
+    attributes = groups.pop("", {})
+    return attributes | {parent: _NESTED[parent](**group) for parent, group in groups.items()}
+
+
+def _check_required(fields: Sequence[Field], options: Mapping[str, Any]) -> None:
+    for field in fields:
+        if field.requires and options[field.key] and options[field.requires] in (None, ()):
+            raise SpecError(f"{field.flag} needs --{field.requires.replace('_', '-')}")
+
+
+def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
+    """Builds schedules from SCHEDULE_FIELDS: cron first, then intervals, then instants.
+
+    Raises:
+        SpecError: options that contradict each other or that would be ignored.
+    """
+    zone: str | None = options["tz"]
+    _check_required(SCHEDULE_FIELDS, options)
+    bounds: dict[str, datetime | None] = {
+        f"{name}_time": options[name] and in_zone(options[name], zone, option=f"--{name}")
+        for name in ("start", "end")
+    }
+    if any(bounds.values()) and not options["cron"] and not options["every"]:
+        raise SpecError("--start and --end need a --cron or an --every")
+    times = [time for time in (*options["at"], options["start"], options["end"]) if time]
+    naive = any(time.tzinfo is None for time in times)
+    if zone and not options["cron"] and not naive:
+        raise SpecError("--tz needs a --cron, or a time without an offset")
+    crons = [
+        Cron(
+            expr,
+            time_zone=zone or "UTC",
+            dst_gap=options["dst_gap"] or DstGap.AUTO,
+            dst_fold=options["dst_fold"] or DstFold.AUTO,
+            **bounds,
+        )
+        for expr in options["cron"]
+    ]
+    intervals = [Every(interval, **bounds) for interval in options["every"]]
+    instants = [At(in_zone(time, zone, option="--at")) for time in options["at"]]
+    return [*crons, *intervals, *instants]
+
+
+def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
+    """The handler and its payload, from --command, --url, or --handler and --payload."""
+    ways = [name for name in ("command", "url", "handler") if options[name] is not None]
+    if len(ways) > 1:
+        named = ", ".join(f"--{name}" for name in ways[:-1])
+        raise SpecError(f"{named} and --{ways[-1]} cannot be used together")
+    if not ways:
+        raise SpecError("say what to run: give --command, --url or --handler")
+    _check_required(FIELDS, options)
+    if ways == ["handler"]:
+        return _handler_work(options)
+    if ways == ["url"]:
+        return HTTP_HANDLER, _http_payload(options)
+    parts = {name: options[name] for name in ("shell", "env", "cwd") if options[name]}
+    try:
+        return SHELL_HANDLER, ShellPayload(options["command"], **parts).to_json_bytes()
+    except ShellPayloadError as error:
+        raise SpecError(f"--command: {error}") from error
+
+
+def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
+    handler: str = options["handler"]
+    payload: bytes = options["payload"] or b""
+    # What is given in base64 is meant to the byte, whatever its handler makes of it.
+    if not options["content_type"] and "payload_base64" not in options:
+        if payload:
+            check_json(payload)
+        # A handler of one's own may well be called notify; the stock one is for subscriptions.
+        if handler != NOTIFY_HANDLER or options["notify_on"] or options["notify_job"]:
+            check_stock(handler, payload)
+    return handler, payload
+
+
+def _http_payload(options: Mapping[str, Any]) -> bytes:
+    """The request of --url; a fault is told of the option that has it."""
+    body: str | None = options["body"]
+    method = options["method"] or ("POST" if body is not None else "GET")
+    try:
+        return HttpPayload(
+            url=options["url"], method=method.upper(), headers=options["headers"], body=body
+        ).to_json_bytes()
+    except HttpPayloadError as error:
+        part, _, told = str(error).partition(": ")
+        option = "header" if part.startswith("headers") else part
+        raise SpecError(f"--{option}: {told}") from error

@@ -1,0 +1,339 @@
+"""The table of job fields.
+
+One row defines an option of `tocsin job create`, a key in job files, and what `tocsin job diff` and
+`tocsin job export` print. A new `Job` attribute needs only a row in ATTRIBUTE_FIELDS.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+from typing import Any
+
+from tocsin._specs.values import AFTER, DURATION, INSTANT, PAYLOAD, Choice, Number, Pairs, Text
+from tocsin.calendar import OnExcluded
+from tocsin.schedule import DstFold, DstGap
+from tocsin.types import EventKind, Job, MisfirePolicy, OverlapPolicy
+
+
+@dataclass(frozen=True)
+class Field:
+    """One setting of a job.
+
+    Attributes:
+        key: its name in job files.
+        attribute: the `Job` attribute that stores it, with a dot if it is nested.
+        default: shown in help only; the cluster applies defaults.
+        requires: the key of a field that must be given with this one.
+        option: its name on the command line, if that differs from the key.
+        completes: the names that shell completion offers, such as "queues".
+    """
+
+    key: str
+    kind: Text | Number | Choice
+    help: str
+    _: KW_ONLY
+    attribute: str = ""
+    default: str = ""
+    repeated: bool = False
+    requires: str = ""
+    option: str = ""
+    completes: str = ""
+
+    @property
+    def flag(self) -> str:
+        return "--" + (self.option or self.key).replace("_", "-")
+
+    @property
+    def unset(self) -> Any:
+        """The value of this field when it is omitted."""
+        return {} if isinstance(self.kind, Pairs) else () if self.repeated else None
+
+    def written(self, job: Job) -> Any:
+        """The job's value as it appears in a job file; None or empty if it is not set."""
+        value: Any = job
+        for name in self.attribute.split("."):
+            value = getattr(value, name)
+            if value is None:
+                return None
+        if isinstance(self.kind, Pairs):
+            return dict(sorted(value.items()))
+        if self.repeated:
+            return [self.kind.write(item) for item in value]
+        return self.kind.write(value)
+
+
+# Combined into `Job.schedules`.
+SCHEDULE_FIELDS = (
+    Field("every", DURATION, "Run at a fixed interval, such as 5s or 1h30m.", repeated=True),
+    Field(
+        "cron",
+        Text("EXPR"),
+        "Run on a cron schedule: 5 fields, or 6 with seconds first.",
+        repeated=True,
+    ),
+    Field("at", INSTANT, "Run once, at a time such as 2026-11-29T07:00:00Z.", repeated=True),
+    Field(
+        "tz",
+        Text("ZONE"),
+        "IANA time zone for --cron (UTC if omitted) and for times without an offset.",
+    ),
+    Field(
+        "dst_gap",
+        Choice(DstGap),
+        "Policy for a local time that a DST change skips.",
+        default="depends on the expression",
+        requires="cron",
+    ),
+    Field(
+        "dst_fold",
+        Choice(DstFold),
+        "Policy for a local time that a DST change repeats.",
+        default="depends on the expression",
+        requires="cron",
+    ),
+    Field("start", INSTANT, "Schedule nothing before this time; --every counts from it."),
+    Field("end", INSTANT, "Schedule nothing after this time."),
+)
+
+# Combined into `Job.handler` and `Job.payload`.
+WORK_FIELDS = (
+    Field("command", Text("COMMAND"), "Shell command, run by `tocsin worker shell`."),
+    Field("shell", Text("PATH"), "Shell for --command.", default="/bin/sh", requires="command"),
+    Field("env", Pairs("NAME=VALUE"), "Environment variable for --command.", requires="command"),
+    Field(
+        "cwd",
+        Text("PATH"),
+        "Working directory for --command.",
+        default="the worker's home",
+        requires="command",
+    ),
+    Field("url", Text("URL"), "URL, requested by `tocsin worker http`."),
+    Field(
+        "method",
+        Text("METHOD"),
+        "HTTP method for --url.",
+        default="GET; POST with --body",
+        requires="url",
+    ),
+    Field(
+        "headers", Pairs("NAME=VALUE"), "Request header for --url.", requires="url", option="header"
+    ),
+    Field("body", Text("TEXT"), "Request body for --url.", requires="url"),
+    Field("handler", Text("NAME"), "Name of a handler in your own worker.", completes="handlers"),
+    Field(
+        "payload",
+        PAYLOAD,
+        "Keyword arguments for the handler, as a JSON object; @- reads stdin.",
+        requires="handler",
+    ),
+)
+
+# Also accepted by `tocsin job preview`.
+EXCLUSION_FIELDS = (
+    Field(
+        "exclude",
+        Text("CALENDAR"),
+        "Do not run at times that this calendar excludes; see `tocsin calendar`.",
+        attribute="exclusions",
+        repeated=True,
+        completes="calendars",
+    ),
+    Field(
+        "on_excluded",
+        Choice(OnExcluded),
+        "Skip an excluded occurrence, or move it to the next allowed time.",
+        attribute="on_excluded",
+        default="skip",
+        requires="exclude",
+    ),
+)
+
+# Each is stored in one attribute. Export writes them in this order.
+ATTRIBUTE_FIELDS = (
+    Field(
+        "after",
+        AFTER,
+        "Run after each run of JOB. CONDITION is success (default), failure or any.",
+        attribute="after",
+        repeated=True,
+        completes="jobs",
+    ),
+    Field(
+        "content_type",
+        Text("TYPE"),
+        "Media type of a --payload that is not JSON.",
+        attribute="content_type",
+        requires="handler",
+    ),
+    Field(
+        "queue",
+        Text("NAME"),
+        "Queue for the job's runs.",
+        attribute="queue",
+        default="default",
+        completes="queues",
+    ),
+    Field(
+        "priority",
+        Number(0, 9),
+        "Priority, from 0 (low) to 9 (high).",
+        attribute="priority",
+        default="5",
+    ),
+    Field(
+        "overlap",
+        Choice(OverlapPolicy),
+        "Policy for an occurrence that comes due while a run is active.",
+        attribute="overlap_policy",
+        default="queue_one",
+    ),
+    Field(
+        "misfire",
+        Choice(MisfirePolicy),
+        "Policy for occurrences that are later than --misfire-grace.",
+        attribute="misfire_policy",
+        default="latest",
+    ),
+    Field(
+        "misfire_grace",
+        DURATION,
+        "How late an occurrence can be before it is a misfire.",
+        attribute="misfire_grace",
+        default="60s",
+    ),
+    Field(
+        "catchup_limit",
+        Number(1, 1000),
+        "With --misfire all, run only the newest N missed occurrences.",
+        attribute="catchup_limit",
+        default="100",
+    ),
+    Field(
+        "max_attempts",
+        Number(1, 1000),
+        "Attempts per run, including the first.",
+        attribute="retry_policy.max_attempts",
+        default="3",
+    ),
+    Field(
+        "retry_initial",
+        DURATION,
+        "Delay before the first retry.",
+        attribute="retry_policy.initial_backoff",
+        default="10s",
+    ),
+    Field(
+        "retry_max",
+        DURATION,
+        "Maximum delay between attempts.",
+        attribute="retry_policy.max_backoff",
+        default="1h",
+    ),
+    Field(
+        "retry_factor",
+        Number(1, 100, whole=False),
+        "Multiply the delay by N after each retry.",
+        attribute="retry_policy.backoff_multiplier",
+        default="2",
+    ),
+    Field(
+        "non_retryable",
+        Text("KIND"),
+        "Do not retry after this kind of error, such as exit-code-2.",
+        attribute="retry_policy.non_retryable_errors",
+        repeated=True,
+    ),
+    Field(
+        "lease",
+        DURATION,
+        "How long a worker keeps a run without a heartbeat.",
+        attribute="lease_duration",
+        default="30s",
+    ),
+    Field(
+        "attempt_timeout",
+        DURATION,
+        "Time limit for one attempt.",
+        attribute="attempt_timeout",
+        default="24h",
+    ),
+    Field(
+        "jitter",
+        DURATION,
+        "Delay runs by a stable offset within this window.",
+        attribute="jitter",
+        default="none",
+    ),
+    Field(
+        "max_runs",
+        Number(1, 1_000_000_000),
+        "Stop scheduling after N occurrences, including coalesced ones.",
+        attribute="max_runs",
+        default="no limit",
+    ),
+    Field(
+        "must_succeed_within",
+        DURATION,
+        "Raise an alert if no run succeeds for this long.",
+        attribute="must_succeed_within",
+        default="no alert",
+    ),
+    Field(
+        "start_deadline",
+        DURATION,
+        "Skip a run that has not started this long after it was due.",
+        attribute="start_deadline",
+        default="no deadline",
+    ),
+    Field(
+        "max_concurrent",
+        Number(1, 1_000_000),
+        "Maximum concurrent runs of this job; use with --overlap allow.",
+        attribute="max_concurrent_runs",
+        default="no limit",
+    ),
+    Field(
+        "concurrency_key",
+        Text("KEY"),
+        "Share a concurrency limit with the jobs in this namespace that use KEY.",
+        attribute="concurrency_key",
+    ),
+    Field(
+        "max_per_key",
+        Number(1, 1_000_000),
+        "Maximum concurrent runs with the same --concurrency-key.",
+        attribute="max_concurrent_per_key",
+        default="1",
+    ),
+    *EXCLUSION_FIELDS,
+    Field(
+        "notify_on",
+        Choice(EventKind),
+        "Run on this event from a job in the same namespace; see `tocsin notification`.",
+        attribute="notify.events",
+        repeated=True,
+    ),
+    Field(
+        "notify_job",
+        Text("JOB"),
+        "Run only on events from this job.",
+        attribute="notify.jobs",
+        repeated=True,
+        completes="jobs",
+    ),
+    Field(
+        "labels",
+        Pairs("KEY=VALUE"),
+        "Label for use in filters.",
+        attribute="labels",
+        option="label",
+    ),
+)
+
+FIELDS = (*SCHEDULE_FIELDS, *WORK_FIELDS, *ATTRIBUTE_FIELDS)
+
+# The `Job` attributes that users set, apart from the name. The cluster sets the others.
+DEFINED_ATTRIBUTES = frozenset(
+    {"handler", "payload", "schedules"}
+    | {field.attribute.partition(".")[0] for field in ATTRIBUTE_FIELDS}
+)

@@ -1,0 +1,91 @@
+"""The value types of job fields, each with its parser and its written form."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from tocsin._specs.errors import SpecError
+from tocsin._specs.files import parse_payload
+from tocsin._specs.times import parse_duration, parse_instant, shown_duration, shown_instant
+from tocsin.types import After, AfterCondition
+
+
+@dataclass(frozen=True)
+class Text:
+    """A value that is written as text; `metavar` names it in help."""
+
+    metavar: str
+    parse: Callable[[str], Any] = str
+    write: Callable[[Any], str] = str
+
+
+@dataclass(frozen=True)
+class Pairs(Text):
+    """A mapping: a repeated NAME=VALUE option, or a YAML mapping."""
+
+
+@dataclass(frozen=True)
+class Number:
+    """A number within inclusive bounds."""
+
+    minimum: int
+    maximum: int
+    whole: bool = True
+
+    def parse(self, text: str) -> float:
+        try:
+            number = int(text) if self.whole else float(text)
+        except ValueError:
+            noun = "integer" if self.whole else "number"
+            raise SpecError(f"{text!r} is not a valid {noun}") from None
+        if not self.minimum <= number <= self.maximum:
+            raise SpecError(f"{text} is not in the range {self.minimum}<=x<={self.maximum}")
+        return number
+
+    def write(self, number: float) -> float | None:
+        if number < self.minimum:
+            return None  # a Job uses 0 for "not set"
+        return int(number) if number == int(number) else number
+
+
+@dataclass(frozen=True)
+class Choice:
+    """A member of an enumeration, except the first, which means "not set"."""
+
+    members: type[enum.StrEnum]
+
+    @property
+    def names(self) -> list[str]:
+        return [member.lower() for member in self.members][1:]
+
+    def parse(self, text: str) -> enum.StrEnum:
+        if text.casefold() not in self.names:
+            raise SpecError(f"{text!r} is not one of {', '.join(map(repr, self.names))}")
+        return self.members(text.casefold().upper())
+
+    def write(self, member: str) -> str | None:
+        return member.lower() if member.lower() in self.names else None
+
+
+def _parse_after(text: str) -> After:
+    job, _, condition = text.partition(":")
+    conditions = {member.lower(): member for member in AfterCondition}
+    if not job or (condition or "success") not in conditions:
+        raise SpecError(
+            f"got {text!r}, expected JOB or JOB:CONDITION with one of {', '.join(conditions)}"
+        )
+    return After(job, conditions[condition or "success"])
+
+
+def _write_after(after: After) -> str:
+    success = after.condition is AfterCondition.SUCCESS
+    return after.job if success else f"{after.job}:{after.condition.lower()}"
+
+
+AFTER = Text("JOB[:CONDITION]", _parse_after, _write_after)
+DURATION = Text("DURATION", parse_duration, shown_duration)
+INSTANT = Text("TIME", parse_instant, shown_instant)
+PAYLOAD = Text("JSON|@FILE", parse_payload)

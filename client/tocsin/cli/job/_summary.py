@@ -1,0 +1,59 @@
+"""Short descriptions of when a job runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tocsin._specs.times import shown_duration, shown_instant
+from tocsin.schedule import Cron, Every, Schedule
+from tocsin.types import (
+    After,
+    Job,
+)
+
+
+def summary(job: Job) -> str:
+    """What is said about a job in one line: its schedules and its next time."""
+    if job.paused:
+        return "paused" + (f" ({job.pause_note})" if job.pause_note else "")
+    if not job.schedules and job.after:
+        return f"runs after {', '.join(shown_after(after) for after in job.after)}"
+    if not job.schedules:
+        return "runs when triggered"
+    if job.finished and job.exclusion_note:
+        return f"{shown_schedules(job.schedules)}; {job.exclusion_note}"
+    if job.finished:
+        return f"{shown_schedules(job.schedules)}, finished{_still_active(job)}"
+    following = f", next {shown_instant(job.next_fire_time)}" if job.next_fire_time else ""
+    return shown_schedules(job.schedules) + following
+
+
+def shown_next(job: Job) -> str:
+    if job.paused:
+        return f"paused: {job.pause_note}" if job.pause_note else "paused"
+    if not job.finished:
+        return shown_instant(job.next_fire_time)
+    return "finished" + _still_active(job)
+
+
+def _still_active(job: Job) -> str:
+    """What is added to `finished` of a job that fires no more while runs of it go on."""
+    count = job.active_run_count
+    return f", {count} run{'' if count == 1 else 's'} still active" if count else ""
+
+
+def shown_after(after: After | str) -> str:
+    return after if isinstance(after, str) else f"{after.job}, {after.condition.lower()}"
+
+
+def shown_schedules(schedules: Sequence[Schedule]) -> str:
+    return "; ".join(shown_schedule(schedule) for schedule in schedules) or "manual"
+
+
+def shown_schedule(schedule: Schedule) -> str:
+    """A schedule in a few words: `30 2 * * * Europe/Berlin`, `every 5s`, `at 2026-...Z`."""
+    if isinstance(schedule, Cron):
+        return f"{schedule.expr} {schedule.time_zone or 'UTC'}"
+    if isinstance(schedule, Every):
+        return f"every {shown_duration(schedule.interval)}"
+    return f"at {shown_instant(schedule.time)}"

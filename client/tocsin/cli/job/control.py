@@ -1,0 +1,173 @@
+"""`tocsin job delete`, `pause`, `resume` and `trigger`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from datetime import timedelta
+
+import click
+
+from tocsin._specs.payload import check_own
+from tocsin.cli import _complete, _output
+from tocsin.cli._files import PAYLOAD
+from tocsin.cli._json import as_json
+from tocsin.cli._names import parent_of
+from tocsin.cli._options import (
+    Settings,
+    global_options,
+    pass_settings,
+)
+from tocsin.cli._runs import exit_code, print_run, wait_for
+from tocsin.cli._values import DURATION, usage_errors
+from tocsin.cli._workers import missing_worker
+from tocsin.cli.job._summary import (
+    summary,
+)
+from tocsin.types import (
+    Job,
+    Run,
+)
+
+
+@click.command(short_help="Delete jobs.")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
+@click.option("--cancel-running", is_flag=True, help="Cancel what waits or runs; else refused.")
+@click.option("--yes", is_flag=True, help="Also where other jobs come after it.")
+@global_options
+@pass_settings
+def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool, yes: bool) -> None:
+    """Delete jobs, in the order given; the first refusal stops it.
+
+    Jobs that come after a deleted one are not started by it any more, so it asks first if there are
+    any that are not deleted as well.
+
+    \b
+    Examples:
+      tocsin job delete hello
+      tocsin job delete billing/report --cancel-running
+    """
+    with settings.client() as client:
+        gone = {parent_of(name) for name in names}
+        for name in names:
+            left = [each for each in client.dependants_of(name) if each not in gone]
+            if left:
+                _refuse_or_warn(name, left, yes=yes)
+            client.delete_job(name, cancel_active_runs=cancel_running)
+            _output.note(f"deleted {name}")
+
+
+def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
+    """Of jobs that would wait for ever: a question on a terminal, else `--yes` is needed."""
+    more = f" and {len(dependants) - 5} more" if len(dependants) > 5 else ""
+    names = ", ".join(dependants[:5]) + more
+    if yes:
+        _output.note(f"warning: {names} came after {name}, and will not be started by it")
+        return
+    question = f"{names} would not be started any more; delete {name} all the same?"
+    if not sys.stdin.isatty():
+        raise click.UsageError(f"{question} say --yes")
+    click.confirm(question, abort=True, err=True)
+
+
+@click.command(short_help="Stop firing a job for a while.")
+@click.argument("name", shell_complete=_complete.jobs)
+@click.option("--note", default="", help="Who and why, shown with the job.")
+@global_options
+@pass_settings
+def pause(settings: Settings, /, *, name: str, note: str) -> None:
+    """Stop deciding a job's times until it is resumed; its runs go on, and triggers still work.
+
+    \b
+    Examples:
+      tocsin job pause hello --note 'ann: database upgrade until noon'
+    """
+    with settings.client() as client:
+        _show_change(settings, client.pause_job(name, note=note), "paused")
+
+
+@click.command(short_help="Go on firing a job.")
+@click.argument("name", shell_complete=_complete.jobs)
+@global_options
+@pass_settings
+def resume(settings: Settings, /, *, name: str) -> None:
+    """Go on firing a paused job; what came due meanwhile follows its misfire policy.
+
+    \b
+    Examples:
+      tocsin job resume hello
+    """
+    with settings.client() as client:
+        _show_change(settings, client.resume_job(name), "resumed")
+
+
+def _show_change(settings: Settings, job: Job, verb: str) -> None:
+    _output.show_object(
+        settings,
+        lambda: as_json(job),
+        name=job.name,
+        text=lambda: click.echo(f"{verb} {job.name}: {summary(job)}"),
+    )
+
+
+@click.command(short_help="Run a job now.")
+@click.argument("name", shell_complete=_complete.jobs)
+@click.option(
+    "--payload",
+    type=PAYLOAD,
+    metavar="JSON|@FILE",
+    help="In place of the job's own, all of it; @- reads stdin.",
+)
+@click.option(
+    "--request-id",
+    metavar="ID",
+    help="Names the run and makes a repeat harmless; for this request alone.  [default: a new one]",
+)
+@click.option("--wait", is_flag=True, help="Wait for its end; exit code as of tocsin run wait.")
+@click.option(
+    "--wait-timeout",
+    type=DURATION,
+    metavar="DURATION",
+    help="With --wait: at most this long.  [default: for ever]",
+)
+@global_options
+@pass_settings
+@click.pass_context
+@usage_errors()
+def trigger(
+    ctx: click.Context,
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    payload: bytes | None,
+    request_id: str | None,
+    wait: bool,
+    wait_timeout: timedelta | None,
+) -> None:
+    """Run a job now, whatever its schedule says. Prints the run.
+
+    \b
+    Examples:
+      tocsin job trigger hello
+      tocsin job trigger billing/report --payload '{"region": "us"}' --wait --wait-timeout 5m
+    """
+    if wait_timeout is not None and not wait:
+        raise click.UsageError("--wait-timeout needs --wait")
+    with settings.client() as client:
+        if payload is not None:
+            check_own(client.get_job(name), payload)
+        run: Run = client.trigger(name, payload=payload, request_id=request_id)
+        if missing := missing_worker(client, run):
+            _output.note(missing)
+        if wait:
+            _output.note(f"waiting for {run.name}")
+            run = wait_for(client, run.name, wait_timeout)
+    _output.show_object(
+        settings,
+        lambda: as_json(run),
+        name=run.name,
+        text=lambda: print_run(run) if wait else click.echo(run.name),
+    )
+    if wait:
+        ctx.exit(exit_code(run))

@@ -1,0 +1,94 @@
+"""`tocsin job create`."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from tocsin._specs.job_builder import build_job
+from tocsin._specs.job_fields import (
+    FIELDS,
+)
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._options import (
+    Settings,
+    global_options,
+    pass_settings,
+)
+from tocsin.cli._values import usage_errors
+from tocsin.cli._workers import missing_worker
+from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._summary import (
+    summary,
+)
+from tocsin.schedule import At
+from tocsin.types import (
+    Job,
+    OverlapPolicy,
+)
+
+
+@click.command(short_help="Define a job, or change one.")
+@click.argument("name", shell_complete=_complete.jobs)
+@field_options(*FIELDS)
+@click.option("--update", is_flag=True, help="Change the job if it exists already.")
+@click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
+@global_options
+@pass_settings
+@usage_errors()
+def create(settings: Settings, /, *, name: str, **options: Any) -> None:
+    """Define a job: what to run, and when.
+
+    Without a schedule it runs only when triggered. With --update the whole definition is replaced:
+    what you leave out goes back to its default.
+
+    \b
+    Examples:
+      tocsin job create hello --every 5s --command 'echo hi'
+      tocsin job create billing/report --cron '30 2 * * *' --tz Europe/Berlin \\
+          --handler report --payload '{"region": "eu"}' --max-attempts 5
+      tocsin job create ping --every 5m --url 'https://example.com/ping?run={{run}}' \\
+          --body '{"at": "{{nominal_time}}"}' --header Content-Type=application/json
+      tocsin job create once --at 2026-11-29T07:00:00Z --command 'date >> /tmp/out' --update
+    """
+    definition = build_job(name, options)
+    dry_run: bool = options["dry_run"]
+    if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
+        _output.note(
+            f"warning: --max-concurrent {definition.max_concurrent_runs} has no effect without "
+            "--overlap allow: the job's runs come one after the other"
+        )
+    with settings.client() as client:
+        if options["update"]:
+            applied = client.apply_job(definition, validate_only=dry_run)
+            stored = applied.job
+            verb = "create" if applied.created else "update" if applied.changed else ""
+        else:
+            stored = client.create_job(definition, validate_only=dry_run)
+            verb = "create"
+        missing = "" if dry_run else missing_worker(client, stored)
+    done = f"would {verb}" if dry_run else f"{verb}d"
+    sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
+    _output.show_object(
+        settings,
+        lambda: as_json(stored),
+        name=stored.name,
+        text=lambda: click.echo(
+            f"{sentence}: {summary(stored)}{_at_once(stored) if verb == 'create' else ''}"
+        ),
+    )
+    if missing:
+        _output.note(missing)
+
+
+def _at_once(job: Job) -> str:
+    """What is added of a new job whose time was over when it was created."""
+    created = job.create_time or datetime.now(UTC)  # of one that is only tried there is none
+    past = [each.time for each in job.schedules if isinstance(each, At) and each.time <= created]
+    if job.create_time != job.update_time or not past or job.exclusions:
+        return ""
+    return f"; {shown_instant(max(past))} is past: due at once, late"

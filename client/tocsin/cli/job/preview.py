@@ -1,0 +1,109 @@
+"""`tocsin job preview`."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from tocsin._specs.job_builder import attributes_of, schedules_of
+from tocsin._specs.job_fields import (
+    EXCLUSION_FIELDS,
+    SCHEDULE_FIELDS,
+)
+from tocsin._specs.times import in_zone, shown_instant
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._numbers import Whole
+from tocsin.cli._options import (
+    Settings,
+    global_options,
+    pass_settings,
+)
+from tocsin.cli._output import Column
+from tocsin.cli._values import INSTANT, usage_errors
+from tocsin.cli.job._field_options import field_options
+from tocsin.types import (
+    Fire,
+    Preview,
+)
+
+
+@click.command(short_help="Show when a schedule fires.")
+@click.argument("name", required=False, shell_complete=_complete.jobs)
+@field_options(*SCHEDULE_FIELDS, *EXCLUSION_FIELDS)
+@click.option(
+    "--after",
+    type=INSTANT,
+    metavar="TIME",
+    help="Times after this one; a date means its midnight.  [default: now]",
+)
+@click.option(
+    "-n",
+    "--count",
+    type=Whole(1, 1000),
+    default=5,
+    show_default=True,
+    help="How many times.",
+)
+@global_options
+@pass_settings
+@usage_errors()
+def preview(
+    settings: Settings, /, *, name: str | None, after: datetime | None, count: int, **options: Any
+) -> None:
+    """Show the next times of the stored job NAME, or of schedules to try. Stores nothing.
+
+    Asks the cluster, so that what you see is what will happen: with its own rules for cron and for
+    clock changes, and its own version of the time zone database.
+
+    \b
+    Examples:
+      tocsin job preview billing/report
+      tocsin job preview --cron '30 2 * * *' --tz America/New_York --after 2027-03-13 -n 2
+    """
+    given = dict(options)
+    zone = given["tz"]
+    if after is not None:
+        # --tz may be there for --after alone.
+        after = in_zone(after, zone or "UTC", option="--after")
+        if name or not given["cron"]:
+            given["tz"] = None
+    schedules = schedules_of(given)
+    if bool(name) == bool(schedules):
+        raise click.UsageError("name a job, or give a schedule: --cron, --every or --at")
+    if name and given["exclude"]:
+        raise click.UsageError("--exclude needs a schedule to try; a stored job has its own")
+    calendars = attributes_of(EXCLUSION_FIELDS, given)
+    with settings.client() as client:
+        found = client.preview(name or schedules, after=after, count=count, **calendars)
+    if settings.output == "name":
+        for fire in found.fires:
+            click.echo(fire.time.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
+    else:
+        _output.show_object(
+            settings, lambda: as_json(found), name="", text=lambda: _print_preview(found)
+        )
+
+
+def _print_preview(preview: Preview) -> None:
+    for description in preview.descriptions:
+        click.echo(_output.safe(description))
+    columns: list[Column[Fire]] = [
+        Column("LOCAL TIME", lambda fire: fire.local_time),
+        Column("UTC", lambda fire: shown_instant(fire.time)),
+    ]
+    if any(fire.dst_note for fire in preview.fires):
+        columns.append(Column("CLOCK CHANGE", lambda fire: fire.dst_note))
+    if any(fire.exclusion_note for fire in preview.fires):
+        columns.append(Column("EXCLUDED", lambda fire: fire.exclusion_note))
+    if preview.fires:
+        _output.table(
+            [column.title for column in columns],
+            [[column.cell(fire) for column in columns] for fire in preview.fires],
+        )
+    else:
+        _output.note("no further times")
+    for warning in preview.warnings:
+        _output.note(f"warning: {warning}")

@@ -1,0 +1,299 @@
+"""`tocsin job list`, `get` and `occurrences`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+import click
+
+from tocsin._specs.times import shown_duration, shown_instant
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._names import check_namespace
+from tocsin.cli._options import (
+    Settings,
+    global_options,
+    pass_settings,
+    stale_option,
+)
+from tocsin.cli._output import Column
+from tocsin.cli._values import BOUND
+from tocsin.cli.job._summary import (
+    shown_after,
+    shown_next,
+    shown_schedule,
+    shown_schedules,
+)
+from tocsin.types import (
+    Job,
+    OccurrenceRange,
+    RetryPolicy,
+)
+from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
+from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+
+WATCH_EVERY_S = 2.0
+
+
+@click.command("list", short_help="List jobs.")
+@click.argument("namespace", default="", shell_complete=_complete.namespaces)
+@click.option(
+    "--filter",
+    "filter_",
+    default="",
+    metavar="TERMS",
+    help="Such as 'label.team=pay paused=true alert=true dead_letters=true'; all must hold.",
+)
+@click.option("--watch", is_flag=True, help="Show them again every two seconds, until Ctrl-C.")
+@stale_option
+@global_options
+@pass_settings
+def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:
+    """List jobs by name, of one NAMESPACE (billing/, or without the slash) or of all.
+
+    \b
+    Examples:
+      tocsin job list
+      tocsin job list billing/ --filter 'label.team=pay'
+      tocsin job list -o name | xargs -n1 tocsin job pause
+      tocsin job list -o wide --local --watch
+    """
+    parent = namespace.removesuffix("/")
+    with settings.client() as client:
+
+        def show() -> None:
+            jobs = list(client.list_jobs(parent=parent, filter=filter_, stale_ok=stale))
+            if parent and not jobs:
+                check_namespace(client, parent, stale=stale)
+            _show_jobs(settings, jobs)
+
+        if watch:
+            _output.again(show, every_s=WATCH_EVERY_S)
+        else:
+            show()
+
+
+def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
+    _output.show_list(
+        settings,
+        jobs,
+        [
+            Column("JOB", lambda job: job.name),
+            Column("SCHEDULE", lambda job: shown_schedules(job.schedules)),
+            Column("NEXT", shown_next),
+            Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
+            Column("HANDLER", lambda job: job.handler),
+            Column("QUEUE", lambda job: job.queue),
+            Column("PRIORITY", lambda job: str(job.priority), right=True, wide=True),
+            Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
+            Column("LABELS", _shown_labels, wide=True),
+            Column("UPDATED", lambda job: shown_instant(job.update_time), wide=True),
+        ],
+        to_json=as_json,
+        name=lambda job: job.name,
+        empty="no jobs",
+    )
+
+
+@click.command(short_help="Show a job.")
+@click.argument("name", shell_complete=_complete.jobs)
+@stale_option
+@global_options
+@pass_settings
+def get(settings: Settings, /, *, name: str, stale: bool) -> None:
+    """Show one job: its definition and where it stands.
+
+    With -o json or yaml, a payload that is text is shown as it is, another one as payloadBase64.
+    tocsin job export writes what tocsin job apply reads.
+
+    \b
+    Examples:
+      tocsin job get hello
+      tocsin job get billing/report -o yaml
+    """
+    with settings.client() as client:
+        found = client.get_job(name, stale_ok=stale)
+    _output.show_object(
+        settings, lambda: as_json(found), name=found.name, text=lambda: _print_job(found)
+    )
+
+
+def _print_job(job: Job) -> None:
+    misfire = f"{job.misfire_policy.lower()}, grace {shown_duration(job.misfire_grace)}"
+    _output.fields(
+        [
+            ("job", job.name),
+            *[("schedule", shown_schedule(schedule)) for schedule in job.schedules],
+            *[("after", shown_after(after)) for after in job.after],
+            *_notify_fields(job),
+            ("next", shown_next(job)),
+            ("decided to", shown_instant(job.mark_time)),
+            *_exclusion_fields(job),
+            ("active runs", str(job.active_run_count)),
+            *([("waits", job.waits_for)] if job.waits_for else []),
+            *(
+                [("dead letters", f"{job.dead_letter_count} failed for good")]
+                if job.dead_letter_count
+                else []
+            ),
+            ("handler", job.handler),
+            ("payload", _shown_payload(job)),
+            ("queue", job.queue),
+            ("priority", "-" if job.priority is None else str(job.priority)),
+            ("overlap", job.overlap_policy.lower()),
+            ("misfire", misfire),
+            ("retry", _shown_retry(job.retry_policy or RetryPolicy())),
+            ("lease", shown_duration(job.lease_duration)),
+            ("attempt timeout", shown_duration(job.attempt_timeout)),
+            ("jitter", shown_duration(job.jitter)),
+            *_limit_fields(job),
+            *_watch_fields(job),
+            ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
+            ("labels", _shown_labels(job)),
+            ("uid, etag", f"{job.uid}, {job.etag}"),
+            ("created", shown_instant(job.create_time)),
+            ("updated", shown_instant(job.update_time)),
+        ]
+    )
+
+
+def _shown_labels(job: Job) -> str:
+    return " ".join(f"{key}={value}" for key, value in sorted(job.labels.items())) or "-"
+
+
+def _notify_fields(job: Job) -> list[tuple[str, str]]:
+    """What is said of a subscription."""
+    if job.notify is None:
+        return []
+    events = ", ".join(kind.lower() for kind in job.notify.events)
+    fields = [("told of", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
+    if job.dropped_event_count:
+        last = shown_instant(job.last_dropped_event_time)
+        fields.append(("dropped", f"{job.dropped_event_count} events, the last {last}"))
+    return fields
+
+
+def _exclusion_fields(job: Job) -> list[tuple[str, str]]:
+    """What is said of a job that names calendars."""
+    if not job.exclusions:
+        return []
+    fields = [("excluded by", f"{', '.join(job.exclusions)}: {job.on_excluded.lower()}")]
+    if job.exclusion_note:
+        fields.append(("note", job.exclusion_note))
+    return fields
+
+
+def _limit_fields(job: Job) -> list[tuple[str, str]]:
+    """What is said of a job whose runs may not start at any time, or in any number."""
+    fields = []
+    if job.start_deadline is not None:
+        fields.append(("start deadline", f"{shown_duration(job.start_deadline)} after it is due"))
+    if job.max_concurrent_runs:
+        fields.append(("concurrent", f"at most {job.max_concurrent_runs}"))
+    if job.concurrency_key:
+        fields.append(
+            ("concurrency key", f"{job.concurrency_key}, at most {job.max_concurrent_per_key}")
+        )
+    return fields
+
+
+def _watch_fields(job: Job) -> list[tuple[str, str]]:
+    """What is said of a job that must succeed within a time."""
+    if job.must_succeed_within is None:
+        return []
+    last = shown_instant(job.last_success_time) if job.last_success_time else "never"
+    fields = [("must succeed", f"within {shown_duration(job.must_succeed_within)}, last {last}")]
+    if job.alert is not None:
+        fields.append(
+            ("ALERT", f"{job.alert.message}, since {shown_instant(job.alert.raise_time)}")
+        )
+    return fields
+
+
+def _shown_retry(retry: RetryPolicy) -> str:
+    wait, longest = shown_duration(retry.initial_backoff), shown_duration(retry.max_backoff)
+    return (
+        f"{retry.max_attempts} attempts, wait {wait} x{retry.backoff_multiplier:g} up to {longest}"
+    )
+
+
+def _shown_payload(job: Job) -> str:
+    if not job.payload:
+        return "-"
+    if job.handler == SHELL_HANDLER:
+        try:
+            return f"command: {ShellPayload.from_json_bytes(job.payload).command}"
+        except ShellPayloadError:
+            pass  # not one of ours, so shown as it is
+    try:
+        return job.payload.decode()
+    except UnicodeDecodeError:
+        return f"{len(job.payload)} bytes of {job.content_type}"
+
+
+@click.command(short_help="Show what became of a job's times.")
+@click.argument("name", shell_complete=_complete.jobs)
+@click.option(
+    "--from",
+    "from_time",
+    type=BOUND,
+    metavar="TIME",
+    help="From here on; a date means its midnight in UTC.  [default: as far back as is known]",
+)
+@click.option(
+    "--to",
+    "to_time",
+    type=BOUND,
+    metavar="TIME",
+    help="Up to here, inclusive.  [default: the last decided one]",
+)
+@stale_option
+@global_options
+@pass_settings
+def occurrences(
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    from_time: datetime | None,
+    to_time: datetime | None,
+    stale: bool,
+) -> None:
+    """Show the ledger: for each time of a job, whether it ran, was covered, skipped or missed.
+
+    Neighbouring times that were decided alike are one line. Kept for longer than runs are.
+
+    \b
+    Examples:
+      tocsin job occurrences hello
+      tocsin job occurrences billing/report --from 2026-11-01 -o json
+    """
+    with settings.client() as client:
+        ranges = list(
+            client.list_occurrences(
+                name,
+                from_time=from_time,
+                to_time=to_time,
+                stale_ok=stale,
+            )
+        )
+    _output.show_list(
+        settings,
+        ranges,
+        [
+            Column("FROM", lambda item: shown_instant(item.from_time)),
+            Column("TO", lambda item: shown_instant(item.to_time)),
+            Column("COUNT", _shown_count, right=True),
+            Column("OUTCOME", lambda item: item.outcome),
+            Column("RUN OR REASON", lambda item: item.run or item.reason or "-"),
+            Column("LOG INDEX", lambda item: str(item.log_index), right=True),
+        ],
+        to_json=as_json,
+        name=lambda item: shown_instant(item.from_time),
+        empty=f"nothing decided yet for {name}",
+    )
+
+
+def _shown_count(item: OccurrenceRange) -> str:
+    return f"{item.count}+" if item.count > 1000 else str(item.count)
