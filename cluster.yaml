@@ -1,80 +1,80 @@
-# A Tocsin cluster of three nodes on this machine. The same file serves every node and every client:
+# A three-node Tocsin cluster on this machine. All nodes and clients use the same file:
 #
-#     tocsin up -c cluster.yaml                 all three nodes, Ctrl-C stops them
-#     tocsin node --node n1 -c cluster.yaml     one of them
+#     tocsin up -c cluster.yaml                 # start all nodes; Ctrl-C stops them
+#     tocsin node --node n1 -c cluster.yaml     # start one node
 #
-# Reading is strict: an unknown key, a number without its unit or a repeated port is refused, and
-# everything that is wrong is reported at once. data_dir and what follows it can be overridden by
-# environment variables, such as TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
+# See docs/reference/configuration.md for every key. Unknown keys, missing units and duplicate
+# addresses are errors. Environment variables can override data_dir and everything below it, for
+# example TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
 
-version: 1                  # of this format
-cluster_id: local           # nodes refuse data folders and peers of a cluster of another name
+version: 1                  # file format version
+cluster_id: local           # nodes reject peers and data directories with a different id
 
-# 1, 3, 5 or 7 nodes. Three go on when one is lost, five when two are; an even number gains nothing.
-# Do not add or remove nodes once there is data: see docs/operations/upgrade.md.
-#   raft: where the nodes talk to each other
-#   api:  where clients and workers talk to them; any node will do, it finds the leader
-#   http: where Prometheus finds metrics, under /metrics; may be left out
+# 1, 3, 5 or 7 nodes. Three tolerate one failure, five tolerate two.
+# Do not add or remove nodes here once the cluster has data: see docs/operations/.
+#   raft: traffic between nodes
+#   api:  gRPC for clients and workers, which can connect to any node
+#   http: Prometheus metrics at /metrics (optional)
 # Until access control exists, only loopback addresses are accepted.
 nodes:
   - {id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103"}
   - {id: n2, raft: "127.0.0.1:7201", api: "127.0.0.1:7202", http: "127.0.0.1:7203"}
   - {id: n3, raft: "127.0.0.1:7301", api: "127.0.0.1:7302", http: "127.0.0.1:7303"}
 
-# The log and the snapshots; each node keeps its own in data_dir/<id>. A relative path starts from
-# the folder of this file. A node's folder holds its votes and what it has acknowledged: without it,
-# the node is no longer the member that the others counted on.
+# Each node stores its log, snapshots and votes in data_dir/<id>. A relative path is relative to
+# this file. A node that loses its directory must rejoin: see docs/operations/recovery.md.
 data_dir: ./data
 
-# How soon a silent leader is replaced. The profile lan means the two lines below it; wan (2s to 4s,
-# 400ms) suits nodes in different regions.
+# All values below are the defaults.
 raft:
+  # The profile sets how quickly a failed leader is replaced. lan uses the two timings shown;
+  # wan uses [2s, 4s] and 400ms, for nodes in different regions.
   profile: lan
   # election_timeout: [500ms, 1s]
   # heartbeat_interval: 100ms
-  max_clock_skew: 1s        # wall clocks within it agree; a majority that does corrects cluster time
+  max_clock_skew: 1s        # a majority of wall clocks this close together corrects cluster time
 
-  # Nodes speak mutual TLS, always. Without a folder here, certificates are made in data_dir/certs at
-  # the first start, which serves nodes that share a machine. `tocsin certs create` makes a folder of
-  # them; each node needs ca.crt and its own <id>.crt and <id>.key.
+  # Nodes always use mutual TLS. By default, certificates are created in data_dir/certs on first
+  # start, which suits nodes on one machine. Otherwise run `tocsin certs create`, and give each node
+  # ca.crt and its own <id>.crt and <id>.key.
   # certs: ./certs
-  segment: 16MiB            # of the log on disk; old ones go when a snapshot covers them
-  snapshot_every: 64MiB     # of log, on every node at the same entries
-  disk_reserve: 32MiB       # kept for the cluster's own work when the disk is full
-  batch_operations: 4096    # most in one entry of the log,
-  batch: 96KiB              # and most bytes of them; applying an entry is one step of a node
-  # Fencing tokens are log indexes. A new cluster whose workers meet targets that have seen tokens of
-  # an older one starts its log above them; read only when a node's folder is made.
+  segment: 16MiB            # size of a log file; old files are deleted once a snapshot covers them
+  snapshot_every: 64MiB     # amount of log between snapshots
+  disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full
+  batch_operations: 4096    # maximum operations in one log entry
+  batch: 96KiB              # maximum size of the operations batched into one log entry
+  # Fencing tokens are log indexes. If your targets have seen tokens from an earlier cluster, start
+  # the log above them. Read only when a data directory is created.
   # first_index: 1900000000000000
 
-# What a job gets that does not say otherwise. Everything below is the default, written out.
+# Jobs can override the scheduler policies, the lease duration and the retry policy.
 scheduler:
-  misfire_grace: 60s        # later than this, an occurrence is a misfire
+  misfire_grace: 60s        # an occurrence later than this is a misfire
   misfire: latest           # after an outage: latest (one late run covers the rest), all, or skip
   overlap: queue_one        # while a run is active: queue_one, queue_all, skip, allow, cancel_running
 
 leases:
-  default: 30s              # a worker that is silent this long loses its runs; another gets them
-  heartbeats_per_lease: 3   # so it speaks up every 10 seconds
+  default: 30s              # a worker loses its runs after this long without a heartbeat
+  heartbeats_per_lease: 3   # one heartbeat every 10 seconds
 
 retry:
-  max_attempts: 3           # with the first
-  initial: 10s              # the wait before the second attempt,
-  factor: 2                 # doubled each time,
-  max: 1h                   # up to this
+  max_attempts: 3           # including the first
+  initial: 10s              # delay before the first retry
+  factor: 2                 # multiplies the delay after each retry
+  max: 1h                   # maximum delay
 
-# Everything that grows has a limit. runs_per_job, run_retention and finished_runs bound the history,
-# where the oldest finished runs make room; what is beyond another one is refused.
+# runs_per_job, run_retention and finished_runs limit history by evicting the oldest finished runs.
+# Requests that exceed any other limit are rejected.
 limits:
-  payload: 256KiB           # of a job
-  result: 16KiB             # of a run
+  payload: 256KiB           # per job
+  result: 16KiB             # per run
   jobs: 1000000
   jobs_per_namespace: 1000000
   pending_runs: 1000000
-  runs_per_job: 20          # finished runs kept for each job,
-  run_retention: 30d        # for this long,
-  finished_runs: 1000000    # and this many in all
-  fences: 100000            # resources whose highest fencing token is kept
+  runs_per_job: 20          # finished runs kept per job
+  run_retention: 30d        # how long finished runs are kept
+  finished_runs: 1000000    # finished runs kept in total
+  fences: 100000            # resources whose highest fencing token is stored
 
 log:
   level: info               # debug, info, warning, error

@@ -5,9 +5,10 @@ follow jobs, `Worker` runs them, the rest are the values and exceptions that the
 """
 
 import importlib
-from typing import TYPE_CHECKING
+import os
+import typing
 
-if TYPE_CHECKING:
+if typing.TYPE_CHECKING:
     from tocsin.calendar import (
         Calendar,
         CalendarApplied,
@@ -210,7 +211,11 @@ __all__ = [
     "current",
 ]
 
-# Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest module first.
+# gRPC logs to stderr whenever a node disconnects; callers get those failures as exceptions anyway.
+# It reads this variable when it is imported, so set it before any submodule loads.
+os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+
+# Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest first.
 _MODULES = (
     "schedule",
     "calendar",
@@ -222,7 +227,7 @@ _MODULES = (
     "worker",
 )
 
-if not TYPE_CHECKING:  # type checkers would otherwise accept any name
+if not typing.TYPE_CHECKING:  # type checkers would otherwise accept any name
 
     def __getattr__(name: str) -> object:
         if name in __all__:

@@ -61,7 +61,7 @@ class ConfigError(Exception):
     def __str__(self) -> str:
         if len(self.faults) == 1:
             return f"{self.source}: {self.faults[0]}"
-        lines = [f"{self.source}: {len(self.faults)} faults", *map(str, self.faults)]
+        lines = [f"{self.source}: {len(self.faults)} errors", *map(str, self.faults)]
         return "\n  ".join(lines)
 
 
@@ -121,17 +121,19 @@ def _expected(value: object, expected: str) -> str:
     return f"got {shown(value)}, expected {expected}"
 
 
-def _within(reader: Callable[[object], int], least: str, most: str) -> Callable[[object], int]:
-    """A reader that also holds the value between two bounds, both written as in the file."""
-    lowest, highest = reader(least), reader(most)
+@dataclass(frozen=True)
+class Bounded:
+    """A reader that checks inclusive bounds, both written as in the file."""
 
-    def bounded(value: object) -> int:
-        number = reader(value)
-        if not lowest <= number <= highest:
-            raise ValueError(_expected(value, f"{least} to {most}"))
+    reader: Callable[[object], int]
+    least: str
+    most: str
+
+    def __call__(self, value: object) -> int:
+        number = self.reader(value)
+        if not self.reader(self.least) <= number <= self.reader(self.most):
+            raise ValueError(_expected(value, f"{self.least} to {self.most}"))
         return number
-
-    return bounded
 
 
 def _name(value: object) -> str:
@@ -158,7 +160,7 @@ def _factor(value: object) -> float:
 def _duration_pair(value: object) -> tuple[int, int]:
     if not isinstance(value, list) or len(value) != 2:
         raise ValueError(_expected(value, "two durations such as [500ms, 1s]"))
-    least, most = (_within(duration_ms, "50ms", "60s")(item) for item in value)
+    least, most = (Bounded(duration_ms, "50ms", "60s")(item) for item in value)
     if least >= most:
         raise ValueError(_expected(value, "the first duration below the second"))
     return least, most
@@ -203,50 +205,113 @@ class _Section(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
+    def as_file(self) -> dict[str, Any]:
+        """The keys and values of this section as they are written in a cluster file."""
+        return {
+            field.alias or name: _written(name, getattr(self, name))
+            for name, field in type(self).model_fields.items()
+            if getattr(self, name) is not None
+        }
+
+
+def _written(name: str, value: Any) -> Any:
+    """Formats a duration or size in the largest unit that is exact; the file allows one unit."""
+    if isinstance(value, tuple):
+        return [_written(name, item) for item in value]
+    for suffix, units in (("_ms", _DURATION_UNITS_MS), ("_bytes", _SIZE_UNITS_BYTES)):
+        if name.endswith(suffix):
+            unit = next(unit for unit in reversed(units) if value % units[unit] == 0)
+            return f"{value // units[unit]}{unit}"
+    return value
+
 
 Name = Annotated[str, BeforeValidator(_name)]
 Address = Annotated[str, BeforeValidator(_loopback_address)]
-Count = Annotated[int, BeforeValidator(_within(whole_number, "1", "1000000000"))]
+Count = Annotated[int, BeforeValidator(Bounded(whole_number, "1", "1000000000"))]
 
 
 class NodeConfig(_Section):
-    """One node: its id, and its addresses as "host:port" (IPv6 in brackets)."""
+    """One entry for each node. Addresses are `host:port`, with IPv6 hosts in brackets."""
 
-    id: Name
-    raft_address: Address = Field(alias="raft")
-    api_address: Address = Field(alias="api")
-    # Where its metrics are served, under /metrics; without it nothing is measured.
-    http_address: Address | None = Field(default=None, alias="http")
+    id: Name = Field(description="Unique name of the node, in the same format as `cluster_id`.")
+    raft_address: Address = Field(
+        alias="raft", description="Loopback address for traffic between nodes."
+    )
+    api_address: Address = Field(
+        alias="api", description="Loopback address of the gRPC API for clients and workers."
+    )
+    http_address: Address | None = Field(
+        default=None,
+        alias="http",
+        description="Loopback address that serves `/metrics`. Without it, no metrics are "
+        "collected.",
+    )
 
 
 class RaftConfig(_Section):
-    """Timings of elections; the profile gives what is not given by itself."""
+    """Elections, peer certificates and log storage."""
 
-    profile: Literal["lan", "wan"] = "lan"
+    profile: Literal["lan", "wan"] = Field(
+        default="lan",
+        description="Defaults for the two timings below. Use `wan` for nodes in different regions.",
+    )
     election_timeout_ms: Annotated[tuple[int, int], BeforeValidator(_duration_pair)] = Field(
-        alias="election_timeout"
+        alias="election_timeout",
+        description="Minimum and maximum time without a leader before an election, each 50ms "
+        "to 60s.",
     )
-    heartbeat_interval_ms: Annotated[int, BeforeValidator(_within(duration_ms, "10ms", "30s"))] = (
-        Field(alias="heartbeat_interval")
+    heartbeat_interval_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "10ms", "30s"))] = (
+        Field(
+            alias="heartbeat_interval",
+            description="Time between leader heartbeats. Must be below a third of the minimum "
+            "election timeout.",
+        )
     )
-    max_clock_skew_ms: Annotated[int, BeforeValidator(_within(duration_ms, "50ms", "60s"))] = Field(
-        default=1_000, alias="max_clock_skew"
+    max_clock_skew_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "50ms", "60s"))] = Field(
+        default=1_000,
+        alias="max_clock_skew",
+        description="Largest difference at which wall clocks agree. A majority that agrees "
+        "corrects cluster time.",
     )
-    certs: Annotated[str, BeforeValidator(_folder)] | None = None
-    segment_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "4MiB", "1GiB"))] = Field(
-        default=16 * 1024**2, alias="segment"
+    certs: Annotated[str, BeforeValidator(_folder)] | None = Field(
+        default=None,
+        description="Directory with `ca.crt` and the node's `<id>.crt` and `<id>.key`, "
+        "relative to this file. If unset, certificates are created in "
+        "`data_dir/certs` on first start.",
     )
-    snapshot_every_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "1MiB", "16GiB"))] = (
-        Field(default=64 * 1024**2, alias="snapshot_every")
+    segment_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4MiB", "1GiB"))] = Field(
+        default=16 * 1024**2,
+        alias="segment",
+        description="Size of a log file. Old files are deleted once a snapshot covers them.",
     )
-    disk_reserve_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "1MiB", "16GiB"))] = (
-        Field(default=32 * 1024**2, alias="disk_reserve")
+    snapshot_every_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16GiB"))] = (
+        Field(
+            default=64 * 1024**2,
+            alias="snapshot_every",
+            description="Amount of log between snapshots.",
+        )
     )
-    batch_operations: Annotated[int, BeforeValidator(_within(whole_number, "1", "65536"))] = 4096
-    batch_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "4KiB", "1MiB"))] = Field(
-        default=96 * 1024, alias="batch"
+    disk_reserve_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16GiB"))] = (
+        Field(
+            default=32 * 1024**2,
+            alias="disk_reserve",
+            description="Space reserved for the cluster's own writes when the disk is full.",
+        )
     )
-    first_index: Annotated[int, BeforeValidator(_log_index)] = 1
+    batch_operations: Annotated[int, BeforeValidator(Bounded(whole_number, "1", "65536"))] = Field(
+        default=4096, description="Maximum operations in one log entry."
+    )
+    batch_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4KiB", "1MiB"))] = Field(
+        default=96 * 1024,
+        alias="batch",
+        description="Maximum size of the operations batched into one log entry.",
+    )
+    first_index: Annotated[int, BeforeValidator(_log_index)] = Field(
+        default=1,
+        description="First log index, up to 2^60. Fencing tokens are log indexes, so set this "
+        "above the tokens of any earlier cluster that used the same targets. Read "
+        "only when a data directory is created.",
+    )
 
     @model_validator(mode="before")
     @classmethod
@@ -258,58 +323,88 @@ class RaftConfig(_Section):
 
 
 class SchedulerConfig(_Section):
-    """What a job gets that does not say otherwise."""
+    """Default scheduling policies. A job can override each one."""
 
-    misfire_grace_ms: Annotated[int, BeforeValidator(_within(duration_ms, "1s", "365d"))] = Field(
-        default=60_000, alias="misfire_grace"
+    misfire_grace_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "365d"))] = Field(
+        default=60_000,
+        alias="misfire_grace",
+        description="How late an occurrence can be before it is a misfire.",
     )
-    misfire: Literal["latest", "all", "skip"] = "latest"
-    overlap: Literal["queue_one", "queue_all", "skip", "allow", "cancel_running"] = "queue_one"
+    misfire: Literal["latest", "all", "skip"] = Field(
+        default="latest",
+        description="Policy for misfires: one run covers them all, each one runs, or none runs.",
+    )
+    overlap: Literal["queue_one", "queue_all", "skip", "allow", "cancel_running"] = Field(
+        default="queue_one",
+        description="Policy for an occurrence that comes due while a run of the job is active.",
+    )
 
 
 class LeasesConfig(_Section):
-    """How long a silent worker keeps a run, and how often a worker speaks up in that time."""
+    """Worker leases."""
 
-    default_ms: Annotated[int, BeforeValidator(_within(duration_ms, "1s", "24h"))] = Field(
-        default=30_000, alias="default"
+    default_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "24h"))] = Field(
+        default=30_000,
+        alias="default",
+        description="How long a worker keeps a run without a heartbeat. A job can override it.",
     )
-    heartbeats_per_lease: Annotated[int, BeforeValidator(_within(whole_number, "2", "10"))] = 3
+    heartbeats_per_lease: Annotated[int, BeforeValidator(Bounded(whole_number, "2", "10"))] = Field(
+        default=3, description="Heartbeats that a worker sends per lease duration."
+    )
 
 
 class RetryConfig(_Section):
-    """Attempts after a failure: how many with the first, and how long the waits between them."""
+    """Default retry policy. A job can override each value."""
 
-    max_attempts: Annotated[int, BeforeValidator(_within(whole_number, "1", "1000"))] = 3
-    initial_ms: Annotated[int, BeforeValidator(_within(duration_ms, "1ms", "365d"))] = Field(
-        default=10_000, alias="initial"
+    max_attempts: Annotated[int, BeforeValidator(Bounded(whole_number, "1", "1000"))] = Field(
+        default=3, description="Attempts per run, including the first."
     )
-    factor: Annotated[float, BeforeValidator(_factor)] = 2.0
-    max_ms: Annotated[int, BeforeValidator(_within(duration_ms, "1ms", "365d"))] = Field(
-        default=3_600_000, alias="max"
+    initial_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1ms", "365d"))] = Field(
+        default=10_000,
+        alias="initial",
+        description="Delay before the first retry. At most `retry.max`.",
+    )
+    factor: Annotated[float, BeforeValidator(_factor)] = Field(
+        default=2.0, description="Multiplier applied to the delay after each retry, from 1 to 100."
+    )
+    max_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1ms", "365d"))] = Field(
+        default=3_600_000, alias="max", description="Maximum delay between attempts."
     )
 
 
 class LimitsConfig(_Section):
-    """Everything that grows, and where it is refused or let go.
+    """Size limits. History limits evict the oldest finished runs; the others reject requests.
 
     payload and result stay well below the largest operation that the log takes (1 MiB).
     """
 
-    payload_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "1B", "512KiB"))] = Field(
-        default=256 * 1024, alias="payload"
+    payload_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1B", "512KiB"))] = Field(
+        default=256 * 1024, alias="payload", description="Maximum size of a job's payload."
     )
-    result_bytes: Annotated[int, BeforeValidator(_within(size_bytes, "1B", "64KiB"))] = Field(
-        default=16 * 1024, alias="result"
+    result_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1B", "64KiB"))] = Field(
+        default=16 * 1024, alias="result", description="Maximum size of a run's result."
     )
-    jobs: Count = 1_000_000
-    jobs_per_namespace: Count = 1_000_000
-    pending_runs: Count = 1_000_000
-    runs_per_job: Count = 20
-    run_retention_ms: Annotated[int, BeforeValidator(_within(duration_ms, "1s", "3650d"))] = Field(
-        default=30 * DAY_MS, alias="run_retention"
+    jobs: Count = Field(default=1_000_000, description="Maximum jobs in the cluster.")
+    jobs_per_namespace: Count = Field(
+        default=1_000_000,
+        description="Maximum jobs in one namespace. Defaults to `limits.jobs` and cannot "
+        "exceed it.",
     )
-    finished_runs: Count = 1_000_000
-    fences: Count = 100_000
+    pending_runs: Count = Field(
+        default=1_000_000, description="Maximum pending runs in the cluster."
+    )
+    runs_per_job: Count = Field(default=20, description="History: finished runs kept per job.")
+    run_retention_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "3650d"))] = Field(
+        default=30 * DAY_MS,
+        alias="run_retention",
+        description="History: how long finished runs are kept.",
+    )
+    finished_runs: Count = Field(
+        default=1_000_000, description="History: finished runs kept in the cluster."
+    )
+    fences: Count = Field(
+        default=100_000, description="Maximum resources whose highest fencing token is stored."
+    )
 
     @model_validator(mode="before")
     @classmethod
@@ -322,10 +417,12 @@ class LimitsConfig(_Section):
 
 
 class LogConfig(_Section):
-    """How much a node says, and in which form."""
+    """Node logging."""
 
-    level: Literal["debug", "info", "warning", "error"] = "info"
-    format: Literal["text", "json"] = "text"
+    level: Literal["debug", "info", "warning", "error"] = Field(
+        default="info", description="Lowest severity that is logged."
+    )
+    format: Literal["text", "json"] = Field(default="text", description="Format of log lines.")
 
 
 # ---- the whole
@@ -376,6 +473,16 @@ class Config:
     def node_data_dir(self, node_id: str) -> Path:
         """The folder that belongs to one node alone: data_dir/<node id>."""
         return self.data_dir / self.node(node_id).id
+
+    def as_file(self) -> dict[str, Any]:
+        """The effective configuration as it is written in a cluster file."""
+        return {
+            "version": int(SCHEMA_VERSION),
+            "cluster_id": self.cluster_id,
+            "nodes": [node.as_file() for node in self.nodes],
+            "data_dir": str(self.data_dir),
+            **{name: getattr(self, name).as_file() for name in SECTIONS},
+        }
 
     def raft_addresses(self) -> dict[str, str]:
         """Raft addresses by node id, this node among them."""
@@ -454,7 +561,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     )
 
 
-_SECTIONS: Mapping[str, type[_Section]] = {
+SECTIONS: Mapping[str, type[_Section]] = {
     "raft": RaftConfig,
     "scheduler": SchedulerConfig,
     "leases": LeasesConfig,
@@ -462,7 +569,15 @@ _SECTIONS: Mapping[str, type[_Section]] = {
     "limits": LimitsConfig,
     "log": LogConfig,
 }
-_TOP_KEYS = ("version", "cluster_id", "nodes", "data_dir", *_SECTIONS)
+REQUIRED_KEYS = {
+    "version": f"Version of the file format. Must be {SCHEMA_VERSION}.",
+    "cluster_id": "Name of the cluster: 1 to 63 of `a-z 0-9 . _ -`, starting with a letter or "
+    "digit. Nodes reject peers and data directories that have a different one.",
+    "nodes": "List of 1, 3, 5 or 7 nodes. Three tolerate one failure, five tolerate two.",
+    "data_dir": "Directory for the log and snapshots, absolute or relative to this file. "
+    "Each node uses `data_dir/<id>`.",
+}
+_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS)
 
 _SectionT = TypeVar("_SectionT", bound=_Section)
 
@@ -479,9 +594,9 @@ def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]
             continue
         if len(keys) == 1 and keys[0] != "data_dir":
             continue
-        if len(keys) > 2 or (len(keys) == 2 and keys[0] not in _SECTIONS):
-            expected = ", ".join(f"{ENVIRONMENT_PREFIX}{key.upper()}__..." for key in _SECTIONS)
-            faults.append(Fault(variable, f"got an override of no setting, expected {expected}"))
+        if len(keys) > 2 or (len(keys) == 2 and keys[0] not in SECTIONS):
+            expected = ", ".join(f"{ENVIRONMENT_PREFIX}{key.upper()}__..." for key in SECTIONS)
+            faults.append(Fault(variable, f"got an unknown setting, expected {expected}"))
             continue
         value, value_faults = read(env[variable])
         faults.extend(Fault(variable, fault.message) for fault in value_faults)
@@ -539,8 +654,8 @@ def _nodes(raw: Tree, faults: list[Fault]) -> list[NodeConfig]:
         faults.append(
             Fault(
                 "nodes",
-                f"got {len(raw)} nodes, expected 1, 3, 5 or 7: an even number survives no more "
-                "failures than one node less",
+                f"got {len(raw)} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
+                "failures than the odd number below it",
             )
         )
     nodes = [_validated(NodeConfig, item, join("nodes", n), faults) for n, item in enumerate(raw)]
@@ -557,14 +672,14 @@ def _check_distinct(raw: list[Tree], faults: list[Fault]) -> None:
         path = join("nodes", index)
         node_id = _readable(node.get("id"), _name)
         if node_id is not None and ids.setdefault(node_id, f"{path}.id") != f"{path}.id":
-            found = f"got {node_id!r} again, {ids[node_id]} has it; expected ids that differ"
+            found = f"got {node_id!r}, already used by {ids[node_id]}; expected a unique id"
             faults.append(Fault(f"{path}.id", found))
         for key in ("raft", "api", "http"):
             address = _readable(node.get(key), _loopback_address)
             sockets = _sockets(address) if address is not None else []
             taken = next((bound[socket] for socket in sockets if socket in bound), None)
             if taken is not None:
-                found = f"got {address!r}, {taken} has it; expected an address of its own"
+                found = f"got {address!r}, already used by {taken}; expected a unique address"
                 faults.append(Fault(f"{path}.{key}", found))
             for socket in sockets:
                 bound.setdefault(socket, f"{path}.{key}")

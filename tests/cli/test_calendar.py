@@ -79,7 +79,7 @@ def test_a_calendar_is_applied_and_the_change_of_its_jobs_told(
     assert (first.exit_code, first.stdout) == (0, "created billing/holidays\n")
     assert client.asked("apply_calendar") == [((READ,), {"validate_only": False})]
     second = tocsin("calendar", "apply", "-f", "-", stdin=FILE)
-    assert second.stdout == "updated billing/holidays; goes on: 1 of 3 jobs planned anew\n"
+    assert second.stdout == "updated billing/holidays; in progress: 1 of 3 jobs replanned\n"
     third = tocsin("calendar", "apply", "-f", str(file), "--dry-run", "-o", "name")
     assert third.stdout == "billing/holidays\n"
     assert client.asked("apply_calendar")[-1][1] == {"validate_only": True}
@@ -91,7 +91,7 @@ def test_the_end_of_a_change_can_be_waited_for(
     monkeypatch.setattr(command, "POLL_S", 0)
     client.calendars[READ.name] = READ
     waited = tocsin("calendar", "apply", "-f", "-", "--wait", stdin=FILE)
-    assert waited.stdout.endswith("3 jobs planned anew by 2026-11-29 12:00:00Z\n")
+    assert waited.stdout.endswith("3 jobs replanned by 2026-11-29 12:00:00Z\n")
 
 
 def test_a_file_that_cannot_be_read_is_a_usage_error(tocsin: Tocsin, client: FakeClient) -> None:
@@ -117,7 +117,7 @@ def test_calendars_are_listed_and_shown(tocsin: Tocsin, client: FakeClient) -> N
 
 def test_a_preview_shows_stretches_and_warnings(tocsin: Tocsin, client: FakeClient) -> None:
     shown = tocsin("calendar", "preview", "days", "--after", "2026-12-01", "-n", "2")
-    assert "noon  for ever  2026-11-29 12:00:00Z  cron * * * * *" in shown.stdout
+    assert "noon  forever  2026-11-29 12:00:00Z  cron * * * * *" in shown.stdout
     assert shown.stderr == "warning: nothing is left\n"
     after = datetime(2026, 12, 1, tzinfo=UTC)
     assert client.asked("preview_calendar") == [(("days",), {"after": after, "count": 2})]

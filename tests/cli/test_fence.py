@@ -20,7 +20,7 @@ def test_a_fence_is_shown(tocsin: Tocsin, client: FakeClient) -> None:
         resource="r", highest_token=7, run=RUN, update_time=NOON, end_time=NOON
     )
     assert f"r: token 7 of {RUN}" in tocsin("fence", "get", "r").stdout
-    assert "no token was shown" in tocsin("fence", "get", "other").stdout
+    assert "no token recorded" in tocsin("fence", "get", "other").stdout
     assert tocsin("fence", "get", "r", "-o", "name").stdout == "7\n"
     assert json.loads(tocsin("fence", "get", "r", "-o", "json").stdout)["highestToken"] == "7"
 

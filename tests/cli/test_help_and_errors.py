@@ -236,7 +236,7 @@ def test_a_job_that_exists_gets_one_answer(tocsin: Tocsin, client: FakeClient) -
     result = tocsin("job", "create", "x", "--command", "a")
     assert result.stderr.splitlines() == [
         "error: job default/x exists",
-        "hint: --update changes a job that exists",
+        "hint: --update changes an existing job",
     ]
 
 
@@ -264,5 +264,5 @@ def test_a_worker_s_names_that_are_not_utf_8_are_a_usage_error(
 def test_a_drill_that_does_not_exist_is_a_usage_error_with_the_names(tocsin: Tocsin) -> None:
     result = tocsin("verify", "--scenario", "nope")
     assert result.exit_code == 2
-    assert "no scenario nope; there are" in result.stderr
+    assert "unknown scenario nope; choose from" in result.stderr
     assert "leader-churn" in result.stderr

@@ -132,15 +132,15 @@ def test_payload_from_a_file_and_from_stdin(
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ("", "what to run"),
-        ("--command x --handler y", "what to run"),
+        ("", "nothing to run"),
+        ("--command x --handler y", "cannot be used together"),
         ("--command x --payload {}", "--handler"),
         ("--handler y --env A=1", "--command"),
         ("--command x --env A", "key=value"),
         ("--command x --env 1A=2", "1A"),
         ("--command x --shell sh", "shell"),
         ("--handler y --payload {a:1}", "not JSON"),
-        ('--handler y --payload {"a":NaN}', "NaN is no number there"),
+        ('--handler y --payload {"a":NaN}', "NaN is not a JSON number"),
         ("--handler y --payload @/no/such/file", "/no/such/file"),
         ("--command x --tz UTC", "--tz needs"),
         ("--command x --every 5s --dst-gap skip", "--cron"),
@@ -332,11 +332,13 @@ def test_limits_and_dead_letters_are_shown(tocsin: Tocsin, client: FakeClient) -
     assert "start deadline   5m after it is due" in shown
     assert "concurrent       at most 4" in shown
     assert "concurrency key  db, at most 2" in shown
-    assert "dead letters     3 failed for good" in shown
-    assert "waits            queue default is paused (maintenance)" in shown
+    assert "dead letters     3 failed permanently" in shown
+    assert "wait reason      queue default is paused (maintenance)" in shown
     client.jobs["default/hello"] = make_job()
     plain = tocsin("job", "get", "hello").stdout
-    assert not [word for word in ("deadline", "concurr", "dead letters", "waits") if word in plain]
+    assert not [
+        word for word in ("deadline", "concurr", "dead letters", "wait reason") if word in plain
+    ]
 
 
 def test_json_that_gives_a_handler_no_arguments_is_refused(
@@ -357,10 +359,10 @@ def test_a_time_in_the_past_is_said_to_be_due_at_once(tocsin: Tocsin, client: Fa
         options = ("--at", "2026-11-29T11:00:00Z", "--command", "x")
         return tocsin("job", "create", "hello", *options).stdout
 
-    said = "finished; 2026-11-29 11:00:00Z is past: due at once, late\n"
+    said = "finished; 2026-11-29 11:00:00Z is in the past, so it is due immediately\n"
     assert create(finished=True, update_time=NOON).endswith(said)
     assert create(finished=True, update_time=NOON, misfire_policy=MisfirePolicy.SKIP).endswith(said)
-    assert "at once" not in create(finished=True, update_time=NOON + timedelta(seconds=1))
+    assert "immediately" not in create(finished=True, update_time=NOON + timedelta(seconds=1))
 
 
 def test_a_finished_job_says_which_runs_go_on(tocsin: Tocsin, client: FakeClient) -> None:

@@ -46,7 +46,7 @@ def asked(client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> list[dict[str,
 def test_a_dry_run_counts_and_changes_nothing(tocsin: Tocsin, asked: list[dict[str, Any]]) -> None:
     result = tocsin("job", "backfill", "hello", "--from", "2026-11-29T00:00:00Z", "--dry-run")
     assert result.exit_code == 0
-    assert result.stdout == "would run 60 times\n"
+    assert result.stdout == "would run 60 occurrences\n"
     (only,) = asked
     assert only["validate_only"]
     assert only["times"] == (datetime(2026, 11, 29, tzinfo=UTC), None)
@@ -68,7 +68,7 @@ def test_it_says_how_far_it_is(tocsin: Tocsin, asked: list[dict[str, Any]]) -> N
         "job", "backfill", "hello", "--from", "2026-11-29T00:00:00Z", "--max-concurrent", "2"
     )
     assert result.exit_code == 0
-    assert "60 of 60 times have runs" in result.stdout
+    assert "60 of 60 occurrences have runs" in result.stdout
     assert [each["max_concurrent_runs"] for each in asked] == [2, 2]
 
 

@@ -149,8 +149,8 @@ def test_new_jobs_that_run_at_once_are_named_before_and_after(
     text = "job: old\nat: 2026-01-01T00:00:00Z\ncommand: echo hi\n"
     for verb in (("diff",), ("apply", "--dry-run"), ("apply",)):
         done = tocsin("job", *verb, "-f", tocsin.file, text=text)
-        assert "with a time that is past run at once: default/old" in done.stderr, verb
-    assert "at once" not in tocsin("job", "apply", "-f", tocsin.file).stderr
+        assert "scheduled in the past run immediately: default/old" in done.stderr, verb
+    assert "immediately" not in tocsin("job", "apply", "-f", tocsin.file).stderr
     client.delete_job("old", cancel_active_runs=True)
 
 
@@ -195,7 +195,7 @@ def test_jobs_that_come_after_each_other_are_told_by_name(tocsin: Tocsin, client
         assert done.exit_code == 2
         assert "default/b after default/c after default/b" in done.stderr
         assert "default/d after default/d" in done.stderr
-        assert done.stderr.count("would come after itself") == 2
+        assert done.stderr.count("dependency cycle") == 2
         assert list(client.list_jobs()) == []
 
 
@@ -334,7 +334,7 @@ def test_faults_of_the_files_and_of_the_cluster_are_told_in_one_round(
     for command in ("apply", "diff"):
         done = tocsin("job", command, "-f", tocsin.file, text=text)
         assert done.exit_code == 2
-        assert "2 faults" in done.stderr, done.stderr
+        assert "2 errors" in done.stderr, done.stderr
         assert "document 2, lease: '45' is not a duration" in done.stderr
         assert "document 3 (a/served): " in done.stderr
         assert "61" in done.stderr
@@ -470,14 +470,14 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
     done = tocsin("job", "apply", "-f", tocsin.file, text=text)
     assert done.exit_code == 2
     for told in (
-        "document 1, overlapp: there is no such key; did you mean overlap?",
-        "document 1, arg: there is no such key; did you mean args?",
-        "document 1, xyz: there is no such key; there are after, args, at, attempt_timeout, body,",
+        "document 1, overlapp: unknown key; did you mean overlap?",
+        "document 1, arg: unknown key; did you mean args?",
+        "document 1, xyz: unknown key; expected one of after, args, at, attempt_timeout, body,",
         "document 1, lease: '45' is not a duration",
         "document 2, job: got nothing",
         "document 3, schedules[0]: expected exactly one of",
         "document 3, schedules[1]: expected exactly one of",
-        "document 4: say what to run by one of command and handler: both of them are given",
+        "document 4: command and handler cannot be used together",
         "document 5: got ['a'], expected the keys of a job",
         "document 6, args: 1e999 is too large for a number",
     ):
@@ -488,24 +488,30 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("", "there is no job in it"),
-        ("---\n---\n", "there is no job in it"),
-        ("job: [", "line 1: this is not YAML"),
+        ("", "no job definitions found"),
+        ("---\n---\n", "no job definitions found"),
+        ("job: [", "line 1: invalid YAML"),
         ("job: &a x\nhandler: *a", "anchors and aliases are not supported"),
         ("job: !!python/object:os.system x", "expected no tag"),
         ("job: a/b\njob: a/c", "got the key again"),
-        ("job: a/b\nhandler: h\n---\njob: a/b\nhandler: g", "is in f, document 1 already"),
-        ("job: b\nhandler: h\n---\njob: default/b\nhandler: g", "is in f, document 1 already"),
-        ("job: a/b\nhandler: h\nargs: [1]", "args: expected the arguments"),
-        ("job: a/b\nhandler: h\nargs: {a: 1}\npayload: '{}'", "only one of them"),
-        ("job: a/b\nhandler: h\nhttp: {url: 'http://x/'}", "no handler, command, url or payload"),
+        ("job: a/b\nhandler: h\n---\njob: a/b\nhandler: g", "is already defined in f, document 1"),
+        (
+            "job: b\nhandler: h\n---\njob: default/b\nhandler: g",
+            "is already defined in f, document 1",
+        ),
+        ("job: a/b\nhandler: h\nargs: [1]", "args: expected a mapping"),
+        ("job: a/b\nhandler: h\nargs: {a: 1}\npayload: '{}'", "only one of payload"),
+        (
+            "job: a/b\nhandler: h\nhttp: {url: 'http://x/'}",
+            "cannot be used with handler, command, url or payload",
+        ),
         ("job: a/b\nhttp: {url: ftp}", "http: url: got 'ftp'"),
         ("job: a/b\nhandler: {a: b}", "handler: got a mapping, expected text"),
         ("job: a/b\nhandler: h\nlabels: [a]", "labels: got ['a'], expected names"),
         ("job: a/b\nhandler: h\nschedules: 5m", "schedules: got '5m', expected a list"),
         ("job: a/b\nhandler: h\nmax_attempts: many", "max_attempts: 'many' is not a valid"),
         ("job: a/b\nhandler: h\nat: 2027-01-01T00:00:00", "has no zone"),
-        ("job: a/b\nhandler: h\nargs: " + "[" * 5_000, "this is not YAML"),
+        ("job: a/b\nhandler: h\nargs: " + "[" * 5_000, "invalid YAML"),
     ],
 )
 def test_what_cannot_be_meant_is_told_with_its_place(text: str, told: str) -> None:

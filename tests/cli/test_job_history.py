@@ -105,7 +105,7 @@ def test_a_run_is_explained_by_its_name_and_a_job_by_its_last_occurrence(
     manual = make_run("default/hello/m1", nominal_time=None, upstream="default/up/u1")
     client.runs = [manual]
     shown = tocsin("job", "explain", "hello/m1").stdout
-    assert "run default/hello/m1 was made after run default/up/u1" in shown
+    assert "run default/hello/m1 was created after run default/up/u1" in shown
     assert f"granted to worker w1 as attempt 1 [token {2**53 + 1}]" in shown
     assert "the run is LEASED" in shown
     assert not client.asked("explain")

@@ -54,7 +54,7 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
     options = ("--webhook", URL, "--secret", "ops", "--header", "X-Team=pay")
     made = tocsin("notification", "create", "ops", *options)
     assert made.exit_code == 0, made.stderr
-    assert "created default/ops: told of alert_cleared," in made.stdout
+    assert "created default/ops: sends alert_cleared," in made.stdout
     stored = client.get_job("ops")
     assert stored.notify == Notify(MOST)
     assert (stored.handler, stored.queue, stored.overlap_policy) == (
@@ -81,11 +81,11 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
         "events": ["EVENT_KIND_RECOVERED"],
         "jobs": ["default/a", "default/b"],
     }
-    assert "told of" in tocsin("job", "get", "ops").stdout
+    assert "events           recovered" in tocsin("job", "get", "ops").stdout
     for action in ("get", "delete", "test"):
         refused = tocsin("notification", action, "other")
         assert refused.exit_code == 3
-        assert "is no subscription" in refused.stderr
+        assert "is not a subscription" in refused.stderr
     assert tocsin("notification", "delete", "ops").exit_code == 0
     assert tocsin("notification", "list").stdout == ""
 

@@ -130,9 +130,9 @@ def test_time_between_an_end_and_a_retry_by_hand_is_not_counted(
     client.runs = [run]
     assert "  2.00s" in tocsin("run", "list").stdout.splitlines()[1]
     shown = tocsin("run", "get", run.name).stdout
-    assert "1 of 3 since it was retried by hand (1 time)\n" in shown
+    assert "1 of 3 since it was retried manually (1 time)\n" in shown
     assert [line.split("  ")[0].strip() for line in shown.splitlines()[-2:]] != ["1", "1"]
-    assert shown.splitlines()[-1].startswith("2 (1 by hand)")
+    assert shown.splitlines()[-1].startswith("2 (1 after manual retry)")
     # Retried, and not begun again.
     client.runs = [replace(run, attempts=(first,), attempt_count=0)]
     assert "10800" not in tocsin("run", "list").stdout
@@ -150,9 +150,9 @@ def test_attempts_are_counted_on_through_retries_by_hand(
         "1",
         "2",
         "3",
-        "4 (1 by hand)",
-        "5 (2 by hand)",
-        "6 (1 by hand)",
+        "4 (1 after manual retry)",
+        "5 (2 after manual retry)",
+        "6 (1 after manual retry)",
     ]
 
 
@@ -237,7 +237,7 @@ def test_retry_answers_for_each_run(
 ) -> None:
     result = tocsin("run", "retry", *names)
     assert result.exit_code == code
-    assert ("waiting again" in result.stdout) is ("j/a" in names)
+    assert ("requeued" in result.stdout) is ("j/a" in names)
     assert client.asked("retry_runs") == [((tuple(names),), {})]
 
 
@@ -274,7 +274,7 @@ def test_a_wide_retry_of_one_run_needs_no_yes(tocsin: Tocsin, client: FakeClient
     result = tocsin("run", "retry", "--filter", "state=FAILED", "-o", "json")
     assert json.loads(result.stdout) == {"matchedCount": "1", "changedCount": "1"}
     client.matching = 0
-    assert tocsin("run", "retry", "--filter", "*").stdout == "waiting again: 0 runs\n"
+    assert tocsin("run", "retry", "--filter", "*").stdout == "requeued 0 runs\n"
 
 
 @pytest.mark.parametrize("command", ["cancel", "retry"])
@@ -364,7 +364,7 @@ def test_a_job_where_a_run_is_meant_is_told_apart(
 ) -> None:
     result = tocsin("run", command, "hello")
     assert result.exit_code == 2
-    assert "hello is a job and not a run: tocsin run list hello" in result.stderr
+    assert "hello is a job, not a run; list its runs with: tocsin run list hello" in result.stderr
     assert client.calls == []
 
 
@@ -375,11 +375,11 @@ def test_who_names_a_job_is_told_how_to_take_all_of_its_runs(
 ) -> None:
     result = tocsin("run", command, "default/x/20261129T070000Z", job)
     assert result.exit_code == 2
-    assert f"{job} is a job and not a run" in result.stderr
+    assert f"{job} is a job, not a run" in result.stderr
     assert f"tocsin run {command} --filter '*' --job {job}" in result.stderr
-    assert "name of a run is empty" in tocsin("run", command, "").stderr
+    assert "run name is empty" in tocsin("run", command, "").stderr
     both = tocsin("run", command, job, "--filter", "state=FAILED")
-    assert "name the runs, or say which with --filter" in both.stderr
+    assert "give either run names or --filter" in both.stderr
     assert client.calls == []
 
 

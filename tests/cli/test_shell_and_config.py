@@ -69,13 +69,13 @@ def test_commands_and_values_are_completed() -> None:
 def test_a_good_file_is_called_good(tocsin: Tocsin, option: list[str]) -> None:
     done = tocsin("config", "validate", *option, str(ROOT / "cluster.yaml"))
     assert (done.exit_code, done.stdout) == (0, "")
-    assert "is good: cluster local, nodes n1, n2, n3" in done.stderr
+    assert "is valid: cluster local, nodes n1, n2, n3" in done.stderr
 
 
 def test_a_pattern_that_the_shell_made_two_files_of_checks_neither(tocsin: Tocsin) -> None:
     refused = tocsin("config", "validate", "-c", "a.yaml", "b.yaml")
     assert refused.exit_code == 2
-    assert "b.yaml and the file of -c are two; name one" in refused.stderr
+    assert "give either b.yaml or -c, not both" in refused.stderr
 
 
 def test_every_fault_of_a_file_is_told(tocsin: Tocsin, tmp_path: Path) -> None:
@@ -92,6 +92,7 @@ def test_what_is_shown_is_a_file_that_means_the_same(
     tocsin: Tocsin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TOCSIN_RAFT__PROFILE", "wan")
+    monkeypatch.setenv("TOCSIN_LEASES__DEFAULT", "90s")  # "1m30s" is not valid in a cluster file
     shown = tocsin("config", "show", "-c", str(ROOT / "cluster.yaml"))
     assert shown.exit_code == 0
     file = tmp_path / "cluster.yaml"

@@ -58,10 +58,10 @@ def test_status_names_each_node_s_release_and_how_far_a_change_is(
         ["n1", "yes", "2026f"],
         ["n2", "NO", "-"],
     ]
-    assert "plans with 2025b, the leader has 2026f; 812 jobs" in lines[3]
+    assert "uses 2025b, the leader has 2026f; 812 jobs" in lines[3]
     client.tzdata = replace(STATUS, change=progress(done=1))
     shown = tocsin("cluster", "tzdata", "status").stdout
-    assert "its change goes on: 1 of 3 jobs planned anew" in shown
+    assert "update in progress: 1 of 3 jobs replanned" in shown
     told = json.loads(tocsin("cluster", "tzdata", "status", "-o", "json").stdout)
     assert (told["release"], told["change"]["doneCount"]) == ("2025b", 1)
     assert told["members"][1] == {"id": "n2", "release": "", "reachable": False}
@@ -75,9 +75,9 @@ def test_a_plan_lists_each_fire_that_moves_and_what_is_late_or_decided(
     lines = tocsin("cluster", "tzdata", "plan").stdout.splitlines()
     assert lines[1].split("  ")[0] == "billing/report"
     assert "2026-11-30 09:00 PST" in lines[1]
-    assert "2026-11-29 13:00:00Z  2026-11-29 12:00:00Z  LATE: fires at once" in lines[1]
+    assert "2026-11-29 13:00:00Z  2026-11-29 12:00:00Z  LATE: fires immediately" in lines[1]
     assert "DECIDED 2026-11-29 12:00:00Z" in lines[2]
-    assert lines[3] == "2025b to 2026f: 1 zones in use have other rules, 2 jobs are moved"
+    assert lines[3] == "2025b to 2026f: rules change in 1 zones in use, 2 jobs move"
     (move, _) = json.loads(tocsin("cluster", "tzdata", "plan", "-o", "json").stdout)["moves"]
     assert move["oldTime"] == "2026-11-29T13:00:00Z"
     assert move["late"] is True
@@ -90,17 +90,17 @@ def test_a_plan_of_many_jobs_is_bounded(tocsin: Tocsin, client: FakeClient) -> N
         replace(PLAN, moves=tuple(moves[:5]), next_page_token=PLAN.new_release),
         replace(PLAN, moves=tuple(moves[5:])),
     ]
-    assert "9 jobs are moved" in tocsin("cluster", "tzdata", "plan").stdout
+    assert "9 jobs move" in tocsin("cluster", "tzdata", "plan").stdout
     shown = tocsin("cluster", "tzdata", "plan", "--limit", "3").stdout
     assert [line.split()[0] for line in shown.splitlines()[1:4]] == ["j0", "j1", "j2"]
-    assert "there are more" in shown
+    assert "more jobs are affected" in shown
 
 
 def test_nothing_is_to_be_done_when_the_release_is_in_use(
     tocsin: Tocsin, client: FakeClient
 ) -> None:
     client.tzdata_pages = [replace(PLAN, release="2026f", moves=())]
-    assert tocsin("cluster", "tzdata", "plan").stdout == "the cluster plans with 2026f already\n"
+    assert tocsin("cluster", "tzdata", "plan").stdout == "the cluster already uses 2026f\n"
 
 
 def test_apply_waits_until_all_jobs_are_reached(tocsin: Tocsin, client: FakeClient) -> None:
@@ -109,12 +109,12 @@ def test_apply_waits_until_all_jobs_are_reached(tocsin: Tocsin, client: FakeClie
     result = tocsin("cluster", "tzdata", "apply")
     assert result.exit_code == 0
     assert result.stdout.splitlines() == [
-        "the cluster plans with 2026f",
-        "its change is over: 3 jobs planned anew by 2026-11-29 12:00:00Z",
+        "the cluster uses 2026f",
+        "update complete: 3 jobs replanned by 2026-11-29 12:00:00Z",
     ]
     assert len(client.asked("tzdata_status")) == 2
     shown = tocsin("cluster", "tzdata", "apply", "--no-wait").stdout
-    assert "its change goes on: 0 of 3 jobs" in shown
+    assert "update in progress: 0 of 3 jobs" in shown
     assert len(client.asked("tzdata_status")) == 2
 
 

@@ -23,11 +23,11 @@ def test_deleting_what_others_come_after_needs_yes(tocsin: Tocsin, client: FakeC
     follow(client)
     refused = tocsin("job", "delete", "hello")
     assert refused.exit_code == 2
-    assert "default/then would not be started any more" in refused.stderr
+    assert "default/then would no longer be triggered" in refused.stderr
     assert "default/hello" in client.jobs
     done = tocsin("job", "delete", "hello", "--yes")
     assert done.exit_code == 0
-    assert "warning: default/then came after hello" in done.stderr
+    assert "warning: hello will no longer trigger default/then" in done.stderr
     assert "default/hello" not in client.jobs
 
 
@@ -43,7 +43,7 @@ def test_a_queue_that_nothing_uses_is_noted(tocsin: Tocsin, client: FakeClient) 
     for command in ("get", "pause"):
         result = tocsin("queue", command, "biling")
         assert result.exit_code == 0
-        assert "no job and no worker is in queue biling" in result.stderr
+        assert "no jobs or workers in queue biling" in result.stderr
 
 
 def test_a_limit_without_effect_is_noted(tocsin: Tocsin, client: FakeClient) -> None:

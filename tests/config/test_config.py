@@ -196,17 +196,19 @@ logs: {level: info}
         "scheduler, leases, retry, limits, log; did you mean log?",
         "version: got '2', expected 1",
         "cluster_id: got 'No', expected 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit",
-        "nodes: got 4 nodes, expected 1, 3, 5 or 7: an even number survives no more failures than "
-        "one node less",
+        "nodes: got 4 nodes, expected 1, 3, 5 or 7: an even number tolerates no more failures than "
+        "the odd number below it",
         "nodes[0].api: got '10.0.0.1:7102', expected a loopback address (127.0.0.0/8, ::1 or "
         "localhost) until access control exists",
         "nodes[1].api: got '127.0.0.1:70000', expected host:port with a port from 1 to 65535",
         "nodes[3].id: got nothing, expected a value",
         "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http; "
         "did you mean http?",
-        "nodes[1].id: got 'n1' again, nodes[0].id has it; expected ids that differ",
-        "nodes[1].raft: got '127.0.0.1:7101', nodes[0].raft has it; expected an address of its own",
-        "nodes[2].api: got '127.0.0.1:7301', nodes[2].raft has it; expected an address of its own",
+        "nodes[1].id: got 'n1', already used by nodes[0].id; expected a unique id",
+        "nodes[1].raft: got '127.0.0.1:7101', already used by nodes[0].raft; "
+        "expected a unique address",
+        "nodes[2].api: got '127.0.0.1:7301', already used by nodes[2].raft; "
+        "expected a unique address",
         "data_dir: got nothing, expected a folder, absolute or relative to this file, without ~",
         "raft.heartbeat_interval: got '100', expected a duration with a unit such as 500ms, 30s, "
         "5m, 1h, 7d",
@@ -235,8 +237,8 @@ def test_node_counts_that_are_refused(count: int) -> None:
         f'{{id: n{n}, raft: "127.0.0.1:{n}1", api: "127.0.0.1:{n}2"}}' for n in range(1, count + 1)
     ]
     assert faults(with_nodes(*nodes)) == [
-        f"nodes: got {count} nodes, expected 1, 3, 5 or 7: an even number survives no more "
-        "failures than one node less"
+        f"nodes: got {count} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
+        "failures than the odd number below it"
     ]
 
 
@@ -256,10 +258,12 @@ def test_two_nodes_cannot_share_an_id_or_an_address_however_it_is_spelled() -> N
             "{id: n2, raft: '127.0.0.2:7101', api: '127.0.0.1:7202', http: LOCALHOST:7202}",
         )
     ) == [
-        "nodes[1].id: got 'n1' again, nodes[0].id has it; expected ids that differ",
-        "nodes[1].raft: got '127.0.0.1:7101', nodes[0].raft has it; expected an address of its own",
-        "nodes[1].api: got '[::1]:7102', nodes[0].api has it; expected an address of its own",
-        "nodes[2].http: got 'localhost:7202', nodes[2].api has it; expected an address of its own",
+        "nodes[1].id: got 'n1', already used by nodes[0].id; expected a unique id",
+        "nodes[1].raft: got '127.0.0.1:7101', already used by nodes[0].raft; "
+        "expected a unique address",
+        "nodes[1].api: got '[::1]:7102', already used by nodes[0].api; expected a unique address",
+        "nodes[2].http: got 'localhost:7202', already used by nodes[2].api; "
+        "expected a unique address",
     ]
 
 
@@ -435,10 +439,10 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
             "TOCSIN_LOG__LEVEL": "",
         },
     ) == [
-        "TOCSIN_NODES__0__API: got an override of no setting, expected TOCSIN_RAFT__..., "
+        "TOCSIN_NODES__0__API: got an unknown setting, expected TOCSIN_RAFT__..., "
         "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
         "TOCSIN_LOG__...",
-        "TOCSIN_RAFTT__PROFILE: got an override of no setting, expected TOCSIN_RAFT__..., "
+        "TOCSIN_RAFTT__PROFILE: got an unknown setting, expected TOCSIN_RAFT__..., "
         "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
         "TOCSIN_LOG__...",
         "raft.profil: got an unknown key, expected one of profile, election_timeout, "

@@ -133,7 +133,7 @@ def test_live_takes_no_scenarios() -> None:
         check=False,
     )
     assert told.returncode == 2
-    assert "--live holds one drill" in told.stderr
+    assert "--live cannot be used with" in told.stderr
 
 
 def test_nobody_at_the_address_is_said() -> None:

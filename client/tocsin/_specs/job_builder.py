@@ -104,7 +104,7 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         named = ", ".join(f"--{name}" for name in ways[:-1])
         raise SpecError(f"{named} and --{ways[-1]} cannot be used together")
     if not ways:
-        raise SpecError("say what to run: give --command, --url or --handler")
+        raise SpecError("nothing to run: give --command, --url or --handler")
     _check_required(FIELDS, options)
     if ways == ["handler"]:
         return _handler_work(options)

@@ -70,7 +70,7 @@ class BadDocuments(Exception):
         if len(self.faults) == 1:
             return str(self.faults[0])
         lines = [f"  {fault}" for fault in self.faults]
-        return "\n".join([f"{len(lines)} faults", *lines])
+        return "\n".join([f"{len(lines)} errors", *lines])
 
 
 @dataclass(frozen=True)
@@ -109,13 +109,13 @@ def read_what_is_good(texts: Mapping[str, str]) -> Documents:
             job = _job(node, where, faults)
             full = full_name(_name_in(node) if job is None else job.name)
             if job is not None and full in seen:
-                faults.append(Fault(where, f"job {full} is in {seen[full]} already"))
+                faults.append(Fault(where, f"job {full} is already defined in {seen[full]}"))
                 continue
             seen.setdefault(full, where)
             if job is not None:
                 documents.append(Document(f"{where} ({full})", job))
     if not documents and not faults:
-        faults.append(Fault(", ".join(texts), "there is no job in it"))
+        faults.append(Fault(", ".join(texts), "no job definitions found"))
     _, circular = _layered(documents)
     faults.extend(_cycles(circular))
     good = [document for document in documents if document.name not in circular]
@@ -184,7 +184,7 @@ def _cycles(circular: Mapping[str, Document]) -> Iterator[Fault]:
             name = next(other for other in comes_after(circular[name].job) if other in circular)
         if name in path:
             cycle = [*path[path.index(name) :], name]
-            yield Fault(circular[name].where, f"a job would come after itself: {_chain(cycle)}")
+            yield Fault(circular[name].where, f"dependency cycle: {_chain(cycle)}")
 
 
 def _chain(names: Sequence[str]) -> str:
@@ -194,7 +194,7 @@ def _chain(names: Sequence[str]) -> str:
 def _nodes(source: str, text: str, faults: list[Fault]) -> Iterator[yaml.Node]:
     """The documents of one file that are not empty."""
     if len(text) > _strict_yaml.TEXT_CHARS_MAX * 16:
-        faults.append(Fault(source, f"the file has {len(text)} characters, which is too many"))
+        faults.append(Fault(source, f"the file is too large ({len(text)} characters)"))
         return
     try:
         for node in yaml.compose_all(text, Loader=_strict_yaml.TextLoader):
@@ -204,7 +204,7 @@ def _nodes(source: str, text: str, faults: list[Fault]) -> Iterator[yaml.Node]:
         mark = getattr(error, "problem_mark", None)
         line = f", line {mark.line + 1}" if mark else ""
         told = getattr(error, "problem", None) or type(error).__name__
-        faults.append(Fault(f"{source}{line}", f"this is not YAML: {told}"))
+        faults.append(Fault(f"{source}{line}", f"invalid YAML: {told}"))
 
 
 def _job(node: yaml.Node, where: str, faults: list[Fault]) -> Job | None:
@@ -272,12 +272,12 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
     """`args`, `payload_base64` and `http` are other ways to say handler and payload."""
     for key in _PAYLOAD_KEYS:
         if key in values and options.get("payload") is not None:
-            reader.fault(key, "there is another payload as well: only one of them")
+            reader.fault(key, "give only one of payload, args and payload_base64")
         elif key == "args" and key in values:
             if isinstance(values[key], dict):
                 options["payload"] = Job.json(**values[key])
             else:
-                reader.fault(key, "expected the arguments of the handler, by name")
+                reader.fault(key, "expected a mapping of handler arguments")
         elif key in values:
             try:
                 options["payload"] = base64.b64decode(values[key], validate=True)
@@ -287,9 +287,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
     if "http" in values:
         others = ("handler", "command", "payload", "url")
         if any(options.get(other) for other in others) or options.get("payload") is not None:
-            reader.fault(
-                "http", "no handler, command, url or payload beside it: it says what to run"
-            )
+            reader.fault("http", "cannot be used with handler, command, url or payload")
             return
         try:
             request = HttpPayload.from_json_bytes(json.dumps(values["http"]).encode())
@@ -326,8 +324,10 @@ class _Reader:
             if key not in known:
                 names = sorted([*known, *(() if path else _OWN_KEYS)])
                 close = difflib.get_close_matches(key, names, n=1)
-                told = f"did you mean {close[0]}?" if close else f"there are {', '.join(names)}"
-                self.fault(join(path, key), f"there is no such key; {told}")
+                told = (
+                    f"did you mean {close[0]}?" if close else f"expected one of {', '.join(names)}"
+                )
+                self.fault(join(path, key), f"unknown key; {told}")
         return options
 
 

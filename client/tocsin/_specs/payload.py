@@ -41,8 +41,8 @@ def check_json(payload: bytes, *, option: str = "--payload") -> bytes:
     read = _read_json(payload, option, "quote it for your shell, or give --content-type")
     if not isinstance(read, dict):
         raise SpecError(
-            f"{option} is JSON and no object, of which a handler could be given the members; "
-            "for a handler that takes the bytes as they are, give --content-type application/json"
+            f"{option} must be a JSON object of handler arguments; if the handler takes raw "
+            "bytes, give --content-type application/json"
         )
     return payload
 
@@ -79,10 +79,10 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
     except ValueError as error:
         raise SpecError(f"{option} is not JSON ({error}); {advice}") from error
     if twice:
-        raise SpecError(f"{option} has {twice[0]!r} twice in one object; only one can count")
+        raise SpecError(f"{option} has {twice[0]!r} twice in one object; keys must be unique")
     return read
 
 
 def _no_constant(name: str) -> Never:
     """Python reads NaN and Infinity as numbers; no other language does."""
-    raise ValueError(f"{name} is no number there")
+    raise ValueError(f"{name} is not a JSON number")

@@ -2,10 +2,6 @@
 
 This module owns the list of commands and how every failure ends: one `error:` line, perhaps a
 `hint:` line, both on stderr, and an exit code; never a traceback. It talks to no cluster itself.
-
-Exit codes: 0 done, 1 other failure, 2 wrong usage or argument, 3 not found, 4 conflict or wrong
-state, 5 no leader or no answer in time, 6 not allowed, 8 cluster degraded, 9 `job diff` found
-changes, and for `run wait` 10 failed, 11 cancelled, 12 not finished in time; 130 stopped by Ctrl-C.
 """
 
 from __future__ import annotations
@@ -20,27 +16,43 @@ import click
 
 from tocsin.cli._options import global_options
 
+EXIT_CODES = {
+    0: "Success.",
+    1: "Other failure.",
+    2: "Invalid usage, argument or input file.",
+    3: "Not found.",
+    4: "Conflict, or not possible in the current state.",
+    5: "No leader, no response in time, or the cluster is overloaded.",
+    6: "Permission denied.",
+    8: "The cluster is degraded.",
+    9: "`tocsin job diff` found changes.",
+    10: "The awaited run failed.",
+    11: "The awaited run was cancelled.",
+    12: "The wait timed out.",
+    130: "Interrupted by Ctrl-C.",
+}
+
 # Name, module under tocsin.cli, attribute, and the line that `tocsin --help` shows: kept here so
 # that help and completion import none of them.
 _COMMANDS = {
-    "job": ("job", "Define jobs, and see when they fire."),
-    "calendar": ("calendar", "Keep jobs from running on holidays, at night, ..."),
-    "run": ("run", "See, watch, wait for, cancel and retry runs."),
-    "notification": ("notification", "Tell a webhook or a command what happens to jobs."),
+    "job": ("job", "Create, inspect and control jobs."),
+    "calendar": ("calendar", "Manage calendars of times when jobs must not run."),
+    "run": ("run", "List, watch, wait for, cancel and retry runs."),
+    "notification": ("notification", "Send job events to a webhook or a command."),
     "queue": ("queue", "Limit and pause queues."),
     "namespace": ("queue", "Limit and pause namespaces."),
-    "worker": ("worker", "Run commands, HTTP requests, notifications; list workers."),
-    "fence": ("fence", "Keep older attempts away from what they must not touch."),
-    "crontab": ("crontab", "Turn crontabs into jobs."),
-    "cluster": ("cluster", "See how the nodes are, back them up, move the leader."),
-    "restore": ("restore", "Make the data folders of a cluster from a backup."),
-    "config": ("config", "Check a cluster file, and show what it comes to."),
-    "certs": ("certs", "Make the certificates by which nodes know each other."),
+    "worker": ("worker", "Start the built-in workers; list and drain workers."),
+    "fence": ("fence", "Guard external resources with fencing tokens."),
+    "crontab": ("crontab", "Import crontabs as jobs."),
+    "cluster": ("cluster", "Check node health, take backups, transfer leadership."),
+    "restore": ("restore", "Restore a cluster's data directories from a backup."),
+    "config": ("config", "Validate and print the cluster configuration."),
+    "certs": ("certs", "Create TLS certificates for the nodes."),
     "up": ("node", "Start all nodes of a cluster file on this machine."),
     "node": ("node", "Run one node of a cluster file."),
-    "completion": ("completion", "Print a script by which a shell completes commands."),
-    "demo": ("demo", "Watch a cluster survive the death of its leader."),
-    "verify": ("verify", "Hurt scratch clusters, and check that every promise holds."),
+    "completion": ("completion", "Print a shell completion script."),
+    "demo": ("demo", "Demonstrate failover on a temporary cluster."),
+    "verify": ("verify", "Inject faults and check Tocsin's guarantees."),
 }
 
 
@@ -85,8 +97,8 @@ class _Root(click.Group):
 def cli() -> None:
     """Tocsin: a distributed cron that runs jobs late rather than never.
 
-    Commands find the cluster by --config FILE or --endpoints HOST:PORT,..., else by
-    $TOCSIN_ENDPOINTS, else by ./cluster.yaml. These options work before and after the command.
+    Commands find the cluster from --config or --endpoints, then $TOCSIN_ENDPOINTS, then
+    ./cluster.yaml. The options below work before or after the command name.
 
     \b
     Examples:
@@ -124,7 +136,7 @@ def _explained(error: Exception) -> tuple[str, str, int]:
         return "stopped", "", 130
     if isinstance(error, click.UsageError):
         where = error.ctx.command_path if error.ctx else "tocsin"
-        return error.format_message().rstrip("."), f"{where} --help shows how it is used", 2
+        return error.format_message().rstrip("."), f"{where} --help shows the usage", 2
     if isinstance(error, click.ClickException):
         return error.format_message(), "", error.exit_code
     # Late, because importing the client costs what `tocsin --help` need not pay.

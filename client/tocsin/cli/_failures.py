@@ -30,20 +30,20 @@ _EXIT_CODES: tuple[tuple[type[Exception], int], ...] = (
 _HINTS: tuple[tuple[type[Exception], str], ...] = (
     (ClusterFileError, ""),  # says itself what to do
     (errors.ConfigError, "pass -c cluster.yaml or -e HOST:PORT,..., or set TOCSIN_ENDPOINTS"),
-    (errors.AlreadyExists, "--update changes a job that exists"),
-    (errors.Conflict, "somebody changed it in between: look at it again, then repeat"),
-    (errors.NoLeader, "a majority of the nodes has to be up: tocsin cluster status"),
+    (errors.AlreadyExists, "--update changes an existing job"),
+    (errors.Conflict, "it was changed concurrently: check its current state, then retry"),
+    (errors.NoLeader, "a majority of the nodes must be running: check tocsin cluster status"),
     (errors.Unavailable, "is the cluster up? start it with tocsin up, or pass -c or -e"),
-    (errors.OutcomeUnknown, "it may have taken effect: look before you repeat it"),
-    (errors.DeadlineExceeded, "it may have taken effect: look before you repeat it"),
-    (errors.Overloaded, "nothing was written: repeat it later"),
+    (errors.OutcomeUnknown, "it may have taken effect: check before you retry"),
+    (errors.DeadlineExceeded, "it may have taken effect: check before you retry"),
+    (errors.Overloaded, "nothing was written: retry later"),
 )
 
 # What the command line offers against a refusal, by the node's reason.
 _HINTS_BY_REASON = {
     "JOB_HAS_ACTIVE_RUNS": "--cancel-running cancels them and deletes the job",
-    "WORKER_NOT_FOUND": "tocsin worker list shows those that have one",
-    "WORKER_SILENT": "tocsin worker list shows when it was last heard from",
+    "WORKER_NOT_FOUND": "tocsin worker list shows the connected workers",
+    "WORKER_SILENT": "tocsin worker list shows its last heartbeat",
 }
 
 
@@ -63,7 +63,11 @@ def explained(error: Exception) -> tuple[str, str, int]:
         named = f"{error.filename}: " if error.filename else ""
         return f"{named}{error.strerror}", "", 1
     # Not expected, so a bug: short all the same, with the way to the rest.
-    hint = "" if os.environ.get("TOCSIN_DEBUG") else "TOCSIN_DEBUG=1 shows where; please report it"
+    hint = (
+        ""
+        if os.environ.get("TOCSIN_DEBUG")
+        else "set TOCSIN_DEBUG=1 for a traceback, and please report this bug"
+    )
     return _one_line(f"unexpected {type(error).__name__}: {error}"), hint, 1
 
 

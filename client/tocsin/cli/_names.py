@@ -23,7 +23,9 @@ _RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z|(manual|after|event)-.+")
 def check_run_name(ctx: click.Context, param: click.Parameter, value: str) -> str:
     """Lets a run's name pass, and tells those who name a job where its runs are."""
     if is_job(value):
-        raise click.UsageError(f"{value} is a job and not a run: tocsin run list {value}", ctx)
+        raise click.UsageError(
+            f"{value} is a job, not a run; list its runs with: tocsin run list {value}", ctx
+        )
     return value
 
 
@@ -34,7 +36,7 @@ def is_job(name: str) -> bool:
         click.UsageError: it is empty, as a variable of the shell may be.
     """
     if not name:
-        raise click.UsageError("the name of a run is empty")
+        raise click.UsageError("the run name is empty")
     part = name.removeprefix("default/")
     # A job may be called `default` itself, and then this is how its runs begin.
     return "/" not in part and (part == name or not _RUN_PART.fullmatch(part))
@@ -67,5 +69,5 @@ def check_namespace(client: Client, namespace: str, *, stale: bool = False) -> N
         raise NotFound(
             f"no job in namespace {namespace}",
             reason="JOB_NOT_FOUND",
-            hint="tocsin job list shows all; one job is shown by tocsin job get",
+            hint="tocsin job list shows all jobs; tocsin job get shows one",
         )

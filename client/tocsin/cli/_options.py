@@ -106,7 +106,7 @@ def output_option(function: Function) -> Function:
         "-o",
         "--output",
         type=click.Choice(FORMATS),
-        help="How to print.  [default: table]",
+        help="Output format.  [default: table]",
         callback=_remember_output,
         expose_value=False,
     )(function)
@@ -127,7 +127,7 @@ def timeout_option(function: Function) -> Function:
         "--timeout",
         type=DURATION,
         metavar="DURATION",
-        help="How long one call may take, leader changes included.  [default: 10s]",
+        help="Time limit for each call, including retries after a leader change.  [default: 10s]",
         callback=_remember_timeout,
         expose_value=False,
     )(function)
@@ -138,7 +138,7 @@ def stale_option(function: Function) -> Function:
     return click.option(
         "--stale",
         is_flag=True,
-        help="Ask any node for what it knows, which may be old; works without a majority.",
+        help="Read from any node. The data may be out of date, but no quorum is needed.",
     )(function)
 
 
@@ -149,7 +149,7 @@ def labels_callback(
     pairs = [value.partition("=") for value in values]
     for key, equals, _ in pairs:
         if not equals or not key:
-            raise click.BadParameter("write key=value", ctx=ctx, param=parameter)
+            raise click.BadParameter("expected key=value", ctx=ctx, param=parameter)
     return {key: value for key, _, value in pairs}
 
 

@@ -129,7 +129,7 @@ def _numbers(attempts: Sequence[Attempt]) -> list[str]:
     for at, attempt in enumerate(attempts):
         if at in begins:
             before += attempts[at - 1].number
-        words = f"{attempt.number} by hand" if before else ""
+        words = f"{attempt.number} after manual retry" if before else ""
         numbers.append(f"{before + attempt.number} ({words})" if words else str(attempt.number))
     return numbers
 
@@ -164,7 +164,7 @@ def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:
 
 def _attempts(run: Run) -> str:
     times = "1 time" if run.hand_retry_count == 1 else f"{run.hand_retry_count} times"
-    again = f" since it was retried by hand ({times})" if run.hand_retry_count else ""
+    again = f" since it was retried manually ({times})" if run.hand_retry_count else ""
     return f"{run.attempt_count} of {run.max_attempts}{again}"
 
 

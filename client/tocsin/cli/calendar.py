@@ -30,10 +30,11 @@ POLL_S = 0.2  # between two looks at a change that is waited for
 @click.group()
 @global_options
 def calendar() -> None:
-    """Keep jobs from running on holidays, at night, at month's end, ...
+    """Manage calendars of times when jobs must not run.
 
-    A calendar is a named set of local time, of one namespace. Jobs that name it (tocsin job create
-    --exclude) do not run at times in it: they are skipped, or moved to the next allowed instant.
+    A calendar is a named set of local times, such as holidays or nights, in one namespace. Attach
+    it with `tocsin job create --exclude`. An occurrence at an excluded time is skipped or moved to
+    the next allowed time.
 
     \b
     Examples:
@@ -52,17 +53,19 @@ _FILE = click.option(
 )
 
 
-@calendar.command(short_help="Create a calendar, or change it.")
+@calendar.command(short_help="Create or update a calendar.")
 @_FILE
-@click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
-@click.option("--wait", is_flag=True, help="Wait until the change has reached all its jobs.")
+@click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
+@click.option(
+    "--wait", is_flag=True, help="Wait until all jobs that use the calendar are replanned."
+)
 @global_options
 @pass_settings
 def apply(settings: Settings, /, *, file: str, dry_run: bool, wait: bool) -> None:
-    """Make a calendar what a file says, creating it if need be.
+    """Create or update a calendar from a file.
 
-    The jobs that name it are planned anew: what came due before is decided under the old calendar,
-    and a job that is not reached yet does not fire by it any more.
+    Jobs that use the calendar are replanned. Occurrences that were due before the change follow the
+    old calendar. Later ones follow the new calendar, even while replanning is in progress.
 
     \b
     The file:
@@ -122,7 +125,7 @@ def _wait(client: Client, stored: Calendar) -> Calendar:
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, namespace: str) -> None:
-    """List calendars by name, of one NAMESPACE or of all.
+    """List the calendars in NAMESPACE, or in all namespaces, sorted by name.
 
     \b
     Examples:
@@ -152,7 +155,7 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
 @global_options
 @pass_settings
 def get(settings: Settings, /, *, name: str) -> None:
-    """Show one calendar: its rules, and how far its last change has come.
+    """Show a calendar's rules and the progress of its last change.
 
     \b
     Examples:
@@ -172,7 +175,7 @@ def get(settings: Settings, /, *, name: str) -> None:
 @global_options
 @pass_settings
 def delete(settings: Settings, /, *, names: Sequence[str]) -> None:
-    """Delete calendars, in the order given; refused while jobs name them.
+    """Delete calendars in the order given. A calendar that jobs use cannot be deleted.
 
     \b
     Examples:
@@ -187,13 +190,13 @@ def delete(settings: Settings, /, *, names: Sequence[str]) -> None:
 @calendar.command(short_help="Show what a calendar excludes.")
 @click.argument("name", required=False, shell_complete=_complete.calendars)
 @click.option(
-    "-f", "--file", metavar="FILE", help="A calendar to try, from this file; - reads stdin."
+    "-f", "--file", metavar="FILE", help="Preview the calendar in this file; - reads stdin."
 )
 @click.option(
     "--after",
     type=BOUND,
     metavar="TIME",
-    help="From this time on; a date means its midnight in UTC.  [default: now]",
+    help="Start at this time; a date means midnight UTC.  [default: now]",
 )
 @click.option(
     "-n",
@@ -201,7 +204,7 @@ def delete(settings: Settings, /, *, names: Sequence[str]) -> None:
     type=Whole(1, 1000),
     default=5,
     show_default=True,
-    help="How many stretches.",
+    help="Number of periods to show.",
 )
 @global_options
 @pass_settings
@@ -214,9 +217,9 @@ def preview(
     after: datetime | None,
     count: int,
 ) -> None:
-    """Show the next stretches of time that the stored calendar NAME, or one to try, excludes.
+    """Show the next periods excluded by the calendar NAME, or by a calendar file.
 
-    Asks the cluster, so that what you see is what will happen. Stores nothing.
+    The cluster computes the preview. Nothing is stored.
 
     \b
     Examples:
@@ -224,7 +227,7 @@ def preview(
       tocsin calendar preview -f holidays.yaml --after 2026-12-01 -n 10
     """
     if bool(name) == bool(file):
-        raise click.UsageError("name a calendar, or give one to try: --file")
+        raise click.UsageError("give either a calendar name or --file")
     with settings.client() as client:
         what = name or _read(file or "")
         found = client.preview_calendar(what, after=after, count=count)
@@ -258,7 +261,7 @@ def _print_preview(found: CalendarPreview) -> None:
             [
                 [
                     one.local_from,
-                    one.local_to or "for ever",
+                    one.local_to or "forever",
                     shown_instant(one.from_time),
                     "; ".join(one.rules),
                 ]
@@ -283,5 +286,5 @@ def _shown_change(found: Calendar) -> str:
     if change is None:
         return "-"
     if change.end_time is None:
-        return f"goes on: {change.done_count} of {change.total_count} jobs planned anew"
-    return f"{change.done_count} jobs planned anew by {shown_instant(change.end_time)}"
+        return f"in progress: {change.done_count} of {change.total_count} jobs replanned"
+    return f"{change.done_count} jobs replanned by {shown_instant(change.end_time)}"

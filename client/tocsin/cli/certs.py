@@ -17,7 +17,7 @@ from tocsin.cli.node import checked_config
 @click.group()
 @global_options
 def certs() -> None:
-    """Make the certificates by which nodes know each other.
+    """Create TLS certificates for the nodes.
 
     \b
     Examples:
@@ -25,23 +25,23 @@ def certs() -> None:
     """
 
 
-@certs.command(short_help="Make an authority and a certificate for each node.")
+@certs.command(short_help="Create a CA and a certificate for each node.")
 @click.argument("folder", type=click.Path(path_type=Path))
 @click.option(
     "--days",
     type=Whole(1, 3650),
     default=825,
     show_default=True,
-    help="How long they are good for.",
+    help="Validity period in days.",
 )
 @global_options
 @pass_settings
 def create(settings: Settings, /, *, folder: Path, days: int) -> None:
-    """Make an authority and a certificate for each node of the cluster file, in FOLDER.
+    """Create a certificate authority (CA) and a certificate for each node in FOLDER.
 
-    Every file is readable by its owner alone, and nothing is overwritten. A node needs ca.crt and
-    its own <id>.crt and <id>.key: name the folder as raft.certs in the cluster file. ca.key makes
-    further certificates; keep it off the nodes.
+    Only the owner can read the files, and existing files are never overwritten. Each node needs
+    ca.crt and its own `<id>.crt` and `<id>.key`. Set raft.certs in the cluster file to their
+    directory. ca.key signs new certificates: keep it off the nodes.
 
     \b
     Examples:
@@ -55,5 +55,5 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
         made = module.create(folder, config.cluster_id, config.node_ids, days=days)
     except module.CertificateError as error:
         raise BadInput(str(error)) from error
-    click.echo(f"made an authority and {len(made)} certificates in {folder}, good for {days} days")
+    click.echo(f"created a CA and {len(made)} certificates in {folder}, valid for {days} days")
     click.echo(f"put `certs: {folder}` under raft: in {settings.cluster_file}", err=True)

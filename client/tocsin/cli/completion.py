@@ -12,10 +12,11 @@ VARIABLE = "_TOCSIN_COMPLETE"
 @click.command()
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
-    """Print a script that makes SHELL complete commands, options and their values.
+    """Print a completion script for bash, zsh or fish.
 
-    Names of jobs, runs, queues, calendars, workers and nodes are asked of the cluster that the line
-    means; if it does not answer within a second, none are offered.
+    The script completes commands, options and values. It fetches the names of jobs, runs, queues,
+    calendars, workers and nodes from the cluster, and offers none if the cluster does not respond
+    within a second.
 
     \b
     Examples:

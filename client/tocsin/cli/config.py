@@ -1,14 +1,12 @@
-"""`tocsin config`: check a cluster file, and show what it comes to."""
+"""`tocsin config`: validate and print the cluster configuration."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from tocsin._specs.times import shown_duration
 from tocsin.cli import _output
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import (
@@ -20,13 +18,10 @@ from tocsin.cli._options import (
 )
 from tocsin.cli.node import checked_config
 
-_SIZES = (("GiB", 1024**3), ("MiB", 1024**2), ("KiB", 1024))
-_SECTIONS = ("raft", "scheduler", "leases", "retry", "limits", "log")
-
 
 def _take_file(ctx: click.Context, parameter: click.Parameter, value: Path | None) -> None:
     if value is not None and ctx.get_parameter_source("config") is ParameterSource.COMMANDLINE:
-        raise click.UsageError(f"{value} and the file of -c are two; name one", ctx)
+        raise click.UsageError(f"give either {value} or -c, not both", ctx)
     remember_config(ctx, parameter, value)
 
 
@@ -41,7 +36,7 @@ _FILE = click.argument(
 
 @click.group()
 def config() -> None:
-    """Check a cluster file, and show what it comes to.
+    """Validate and print the cluster configuration.
 
     \b
     Examples:
@@ -50,15 +45,15 @@ def config() -> None:
     """
 
 
-@config.command(short_help="Tell everything that is wrong in a cluster file.")
+@config.command(short_help="Report all errors in a cluster file.")
 @_FILE
 @config_option
 @pass_settings
 def validate(settings: Settings) -> None:
-    """Check a cluster file and the TOCSIN_ variables that override it; starts and asks nothing.
+    """Validate a cluster file and its TOCSIN_ environment overrides, without contacting a cluster.
 
-    The file is FILE or that of -c, else ./cluster.yaml. Every fault is told, with its place. Exit
-    code 0: a node would start with it.
+    Reads FILE, the file given with -c, or ./cluster.yaml. Reports every error with its location.
+    Exits with 0 if the configuration is valid.
 
     \b
     Examples:
@@ -68,16 +63,16 @@ def validate(settings: Settings) -> None:
     need_node("tocsin config validate")
     found = checked_config(settings.cluster_file)
     nodes = ", ".join(found.node_ids)
-    _output.note(f"{settings.cluster_file} is good: cluster {found.cluster_id}, nodes {nodes}")
+    _output.note(f"{settings.cluster_file} is valid: cluster {found.cluster_id}, nodes {nodes}")
 
 
-@config.command(short_help="Show what a cluster file comes to.")
+@config.command(short_help="Print the effective configuration.")
 @_FILE
 @config_option
 @output_option
 @pass_settings
 def show(settings: Settings) -> None:
-    """Show a cluster file with every default and override filled in, as a file that can be read.
+    """Print the effective configuration as a cluster file, including defaults and overrides.
 
     \b
     Examples:
@@ -88,38 +83,4 @@ def show(settings: Settings) -> None:
     found = checked_config(settings.cluster_file)
     if settings.output in ("table", "wide"):
         settings.output = "yaml"
-    _output.show_object(settings, lambda: _as_file(found), name=found.cluster_id, text=lambda: None)
-
-
-def _as_file(found: Any) -> dict[str, Any]:
-    """The configuration in the form of its file."""
-    return {
-        "version": 1,
-        "cluster_id": found.cluster_id,
-        "nodes": [_section(node) for node in found.nodes],
-        "data_dir": str(found.data_dir),
-        **{name: _section(getattr(found, name)) for name in _SECTIONS},
-    }
-
-
-def _section(section: Any) -> dict[str, Any]:
-    values = {
-        field.alias or name: _value(name, getattr(section, name))
-        for name, field in type(section).model_fields.items()
-    }
-    return {name: value for name, value in values.items() if value is not None}
-
-
-def _value(name: str, value: Any) -> Any:
-    if isinstance(value, tuple):
-        return [_value(name, item) for item in value]
-    if name.endswith("_ms"):
-        from datetime import timedelta  # noqa: PLC0415
-
-        return shown_duration(timedelta(milliseconds=value))
-    if name.endswith("_bytes"):
-        for unit, size in _SIZES:
-            if value % size == 0:
-                return f"{value // size}{unit}"
-        return f"{value}B"
-    return value
+    _output.show_object(settings, found.as_file, name=found.cluster_id, text=lambda: None)

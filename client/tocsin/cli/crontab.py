@@ -39,7 +39,7 @@ EXIT_REFUSED = 4
 @click.group()
 @global_options
 def crontab() -> None:
-    """Turn crontabs into jobs.
+    """Import crontabs as jobs.
 
     \b
     Examples:
@@ -61,43 +61,43 @@ class _Step:
     why: str = ""
 
 
-@crontab.command("import", short_help="Make jobs of the lines of crontabs.")
+@crontab.command("import", short_help="Create a job for each crontab entry.")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
-@click.option("--dry-run", is_flag=True, help="Print the plan, change nothing.")
-@click.option("--offline", is_flag=True, help="With --dry-run: do not ask the cluster.")
+@click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
+@click.option("--offline", is_flag=True, help="With --dry-run, do not contact the cluster.")
 @click.option(
-    "--system", is_flag=True, help="Lines name their user, as in /etc/crontab and /etc/cron.d."
+    "--system", is_flag=True, help="Entries have a user field, as in /etc/crontab and /etc/cron.d."
 )
 @click.option(
     "--tz",
     metavar="ZONE",
     help="Time zone of lines without CRON_TZ.  [default: this machine's, if it is known]",
 )
-@click.option("--prefix", metavar="TEXT", help="Begins the jobs' names.  [default: file's name]")
+@click.option("--prefix", metavar="TEXT", help="Prefix for job names.  [default: the file name]")
 @click.option(
     "--user",
     metavar="NAME",
-    help="User that the shell workers run as; --system lines of others are refused.  "
-    "[default: you]",
+    help="User that the shell workers run as. With --system, other users' entries are "
+    "refused.  [default: the current user]",
 )
-@click.option("--namespace", default="default", show_default=True, help="Of the jobs.")
+@click.option("--namespace", default="default", show_default=True, help="Namespace for the jobs.")
 @click.option(
     "--queue",
     default="",
     metavar="NAME",
     shell_complete=_complete.queues,
-    help="Of the jobs.  [default: default]",
+    help="Queue for the jobs.  [default: default]",
 )
-@click.option("--prune", is_flag=True, help="Delete jobs of lines that are no longer in the file.")
+@click.option("--prune", is_flag=True, help="Delete jobs whose entries are no longer in the file.")
 @click.option("--strict", is_flag=True, help="If any line is refused, import none and exit with 4.")
 @global_options
 @pass_settings
 def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> None:
-    """Make a job of each line of crontabs; a file named - is stdin. Prints the plan first.
+    """Create a job for each crontab entry and print the plan. A FILE of - reads stdin.
 
-    Lines that would change their meaning are refused with what to write instead, and the others are
-    imported; importing again changes nothing. Exit code: 0, also when lines were refused, unless
-    --strict makes that 4.
+    An entry that would behave differently in Tocsin is refused, with a suggested fix; the others
+    are imported. Importing the same file again changes nothing. Exits with 0 even if entries were
+    refused, or with 4 under --strict.
 
     \b
     Examples:
@@ -156,13 +156,13 @@ def _check_prune(plans: Sequence[Plan]) -> None:
     for plan in plans:
         if not plan.entries:
             raise click.UsageError(
-                f"{plan.source_name} has no line to import, and --prune would delete every job of"
-                " an earlier import: delete them by name if that is meant"
+                f"{plan.source_name} has no line to import, and --prune would delete every job "
+                "imported from it: if you intend that, delete them by name"
             )
         if plan.refused:
             raise click.UsageError(
-                f"{plan.source_name} has lines that are refused, and --prune would delete what an"
-                " earlier import made of them: correct them first"
+                f"{plan.source_name} has refused lines, and --prune would delete the jobs "
+                "imported from them earlier: correct them first"
             )
 
 
@@ -190,8 +190,8 @@ def _check_names(steps: Sequence[_Step]) -> None:
         other = sources.setdefault(step.job.name, step.source)
         if other != step.source:
             raise click.UsageError(
-                f"{other} and {step.source} give jobs the same names: import them one at a time,"
-                " each with a --prefix of its own"
+                f"{other} and {step.source} produce the same job names: import them separately, "
+                "each with its own --prefix"
             )
 
 
@@ -243,7 +243,7 @@ def _finish(
         )
     else:
         _print_plan(settings, plans, steps)
-    if settings.output == "table":
+    if settings.output in ("table", "wide"):
         click.echo(_summary(steps, refused, done=done, pruned=len(gone) if options["prune"] else 0))
     if options["prune"] and gone:
         _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(gone)}")
@@ -265,7 +265,7 @@ def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step
     if settings.output == "name":
         for step in steps:
             click.echo(step.job.name)
-    elif settings.output == "table" and steps:
+    elif settings.output in ("table", "wide") and steps:
         _output.table(
             ["LINE", "JOB", "SCHEDULE", "ZONE", "COMMAND", "ACTION"],
             [

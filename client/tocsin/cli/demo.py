@@ -11,16 +11,16 @@ from tocsin.cli._options import Settings, pass_settings
 
 
 @click.command()
-@click.option("--keep", is_flag=True, help="Keep the scratch folder, with its logs.")
+@click.option("--keep", is_flag=True, help="Keep the temporary directory and its logs.")
 @click.option("-c", "--config", metavar="FILE", help="Take the node ids from this cluster file.")
 @pass_settings
 @click.pass_context
 def demo(ctx: click.Context, settings: Settings, /, *, keep: bool, config: str | None) -> None:
-    """Watch a cluster survive the death of its leader: about a minute, in a scratch folder.
+    """Demonstrate failover on a temporary cluster. Takes about a minute.
 
     Starts three nodes and two workers, imports a crontab, kills the leader, freezes a worker, and
-    then checks from outside that nothing was lost. Prints the story, then one line of JSON; exit
-    code 0 only if the check holds.
+    checks that no run was lost. Prints each step, then one line of JSON. Exits with 0 only if the
+    check passes.
 
     \b
     Examples:

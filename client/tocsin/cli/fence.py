@@ -18,11 +18,11 @@ from tocsin.types import Fence
 @click.group()
 @global_options
 def fence() -> None:
-    """Keep older attempts away from targets that cannot compare tokens themselves.
+    """Guard external resources that cannot check fencing tokens themselves.
 
-    A fence narrows the window in which an older attempt can still write, and cannot close it: the
-    caller may be frozen between the answer and its write. Where a target can refuse a lower token
-    in the write itself, let it do that instead.
+    A fence narrows the window in which a stale attempt can write, but cannot close it: the caller
+    may stall between the check and its write. If the resource can reject a lower token as part of
+    the write, use that instead.
 
     \b
     Examples:
@@ -37,7 +37,7 @@ def fence() -> None:
 @global_options
 @pass_settings
 def get(settings: Settings, /, *, resource: str, stale: bool) -> None:
-    """Show the highest token that was shown for RESOURCE; 0 if there is none.
+    """Show the highest token recorded for RESOURCE, or 0 if there is none.
 
     \b
     Examples:
@@ -47,22 +47,22 @@ def get(settings: Settings, /, *, resource: str, stale: bool) -> None:
         _show(settings, client.get_fence(resource, stale_ok=stale))
 
 
-@fence.command(short_help="Pass a fence, or be refused.")
+@fence.command(short_help="Record a token, or fail if it is stale.")
 @click.argument("resource")
-@click.option("--run", required=True, metavar="NAME", help="The run that is being worked on.")
-@click.option("--token", required=True, type=Whole(1), help="Its fencing token.")
+@click.option("--run", required=True, metavar="NAME", help="Name of the current run.")
+@click.option("--token", required=True, type=Whole(1), help="Fencing token of the current attempt.")
 @click.option(
-    "--ttl", type=DURATION, metavar="DURATION", help="How long to remember.  [default: 30d]"
+    "--ttl", type=DURATION, metavar="DURATION", help="How long to keep the token.  [default: 30d]"
 )
 @global_options
 @pass_settings
 def advance(
     settings: Settings, /, *, resource: str, run: str, token: int, ttl: timedelta | None
 ) -> None:
-    """Raise the fence of RESOURCE to a run's token just before writing to it.
+    """Advance the fence of RESOURCE to a run's token. Call this just before writing.
 
-    Exits with 4 if the run's lease is over, or if a newer attempt or run was there before: then do
-    not write.
+    Exits with 4 if the run's lease has ended or a higher token is already recorded. In that case,
+    do not write.
 
     \b
     Examples:
@@ -80,7 +80,7 @@ def _show(settings: Settings, found: Fence) -> None:
 
 def _print(found: Fence) -> None:
     if not found.highest_token:
-        click.echo(_output.safe(f"{found.resource}: no token was shown"))
+        click.echo(_output.safe(f"{found.resource}: no token recorded"))
         return
-    until = f", remembered until {shown_instant(found.end_time)}" if found.end_time else ""
+    until = f", kept until {shown_instant(found.end_time)}" if found.end_time else ""
     click.echo(_output.safe(f"{found.resource}: token {found.highest_token} of {found.run}{until}"))

@@ -41,9 +41,13 @@ _READY = re.compile(r"node (?P<id>\S+) ready: (?P<where>.*)")
 
 
 @click.command(short_help="Run one node of a cluster file.")
-@click.option("--node", "node_id", required=True, metavar="ID", help="Which one of the file.")
-@click.option("--data-dir", metavar="DIR", help="In place of the file's data_dir.")
-@click.option("--rejoin", is_flag=True, help="Its folder was lost, and an empty one is there.")
+@click.option(
+    "--node", "node_id", required=True, metavar="ID", help="Id of the node in the cluster file."
+)
+@click.option("--data-dir", metavar="DIR", help="Override data_dir from the cluster file.")
+@click.option(
+    "--rejoin", is_flag=True, help="Rejoin with an empty data directory after losing the old one."
+)
 @config_option
 @pass_settings
 @click.pass_context
@@ -52,8 +56,9 @@ def node(
 ) -> None:
     """Run one node of a cluster file until SIGTERM or Ctrl-C.
 
-    A node whose disk was lost is started once with --rejoin, on an empty folder. It then has no
-    vote until it holds again what it had acknowledged, for which every other node has to be up.
+    After a disk loss, start the node once with --rejoin and an empty data directory. It does not
+    vote until it has recovered every entry that it had acknowledged. All other nodes must be
+    running for that.
 
     \b
     Examples:
@@ -67,17 +72,20 @@ def node(
 
 
 @click.command(short_help="Start all nodes of a cluster file on this machine.")
-@click.option("--data-dir", metavar="DIR", help="In place of the file's data_dir.")
-@click.option("-v", "--verbose", is_flag=True, help="Pass on all that the nodes log.")
+@click.option("--data-dir", metavar="DIR", help="Override data_dir from the cluster file.")
+@click.option(
+    "-v", "--verbose", is_flag=True, help="Show all log messages, not only warnings and errors."
+)
 @config_option
 @pass_settings
 @click.pass_context
 def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbose: bool) -> None:
     """Start all nodes of a cluster file on this machine, and stop them on Ctrl-C.
 
-    Each node is a process of its own; its id is printed, so that you can try what happens when one
-    is killed. A second Ctrl-C does not wait for them. Workers are yours to start:
-    tocsin worker shell for commands, notify for notifications.
+    Each node is a separate process. Its process id is printed, so you can kill it to test failover.
+    A second Ctrl-C kills the nodes immediately. Start workers separately: `tocsin worker shell` for
+    commands, `tocsin worker notify` for notifications.
+
     \b
     Examples:
       tocsin up
@@ -149,7 +157,7 @@ class _Up:
         if self._stops_asked and not self._failed_start:
             _output.note("all nodes have stopped")
             return 0
-        reason = "a node could not start" if self._failed_start else "all nodes have ended"
+        reason = "a node could not start" if self._failed_start else "all nodes have exited"
         _output.note(f"error: {reason}")
         return 1
 
@@ -226,8 +234,8 @@ class _Up:
                     missing_since = loop.time()
                 elif missing_since and loop.time() - missing_since > LEADER_EXPECTED_S:
                     _output.note(
-                        f"warning: no leader for {LEADER_EXPECTED_S:.0f} s; a majority of the nodes"
-                        " has to be up"
+                        f"warning: no leader for {LEADER_EXPECTED_S:.0f} s; a majority of the "
+                        "nodes must be running"
                     )
                     missing_since = 0.0
                 await asyncio.sleep(POLL_INTERVAL_S)

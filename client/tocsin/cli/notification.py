@@ -43,11 +43,11 @@ _DEFAULT_EVENTS = "all but attempt_failed"
 @click.group()
 @global_options
 def notification() -> None:
-    """Tell a webhook or a command when jobs fail, raise alerts and recover.
+    """Notify a webhook or a command when jobs fail, raise alerts or recover.
 
-    A subscription watches some jobs of its namespace, or all of them. Each event makes a run of it,
-    which tocsin worker notify delivers at least once, signed. A subscription is a job: tocsin job
-    pause, get, export and apply work on it as well, and tocsin run list shows what it delivered.
+    A subscription watches some or all jobs in its namespace. Each event creates a run, which
+    `tocsin worker notify` signs and delivers at least once. A subscription is itself a job: `tocsin
+    job pause`, get, export and apply work on it, and `tocsin run list` shows its deliveries.
 
     \b
     Examples:
@@ -58,7 +58,7 @@ def notification() -> None:
     """
 
 
-@notification.command(short_help="Create a subscription, or change one.")
+@notification.command(short_help="Create or update a subscription.")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.argument("command", nargs=-1, metavar="[-- PROGRAM ARG...]")
 @click.option(
@@ -66,7 +66,7 @@ def notification() -> None:
     "events",
     multiple=True,
     type=click.Choice([kind.lower() for kind in EventKind][1:], case_sensitive=False),
-    help=f"Tell of this event.  [repeatable; default: {_DEFAULT_EVENTS}]",
+    help=f"Event to send.  [repeatable; default: {_DEFAULT_EVENTS}]",
 )
 @click.option(
     "--job",
@@ -74,13 +74,13 @@ def notification() -> None:
     multiple=True,
     metavar="JOB",
     shell_complete=_complete.jobs,
-    help="Watch this job.  [repeatable; default: all of the subscription's namespace]",
+    help="Job to watch.  [repeatable; default: all jobs in the subscription's namespace]",
 )
-@click.option("--webhook", metavar="URL", help="Post the events there.")
+@click.option("--webhook", metavar="URL", help="POST events to this URL.")
 @click.option(
     "--secret",
     metavar="NAME",
-    help="Sign them with the secret that the sender has under this name.",
+    help="Sign events with this named secret of the notify worker.",
 )
 @click.option(
     "--header",
@@ -88,14 +88,14 @@ def notification() -> None:
     multiple=True,
     metavar="NAME=VALUE",
     callback=labels_callback,
-    help="Header for --webhook; whoever may read the subscription sees it.  [repeatable]",
+    help="Header for --webhook, visible to anyone who can read the subscription.  [repeatable]",
 )
 @click.option(
     "--max-attempts",
     type=Whole(1, 1000),
     default=ATTEMPTS,
     show_default=True,
-    help="For each event; they are 5 s apart at first, and in the end an hour.",
+    help="Delivery attempts per event. The delay between them grows from 5s to 1h.",
 )
 @click.option(
     "--queue",
@@ -103,17 +103,17 @@ def notification() -> None:
     show_default=True,
     metavar="NAME",
     shell_complete=_complete.queues,
-    help="Queue that the sender serves.",
+    help="Queue that the notify worker serves.",
 )
-@click.option("--update", is_flag=True, help="Change the subscription if it exists already.")
-@click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
+@click.option("--update", is_flag=True, help="Replace the subscription if it already exists.")
+@click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @global_options
 @pass_settings
 def create(settings: Settings, /, *, name: str, **options: Any) -> None:
-    """Create a subscription: which events of which jobs go where.
+    """Create a subscription that sends job events to a webhook or a command.
 
-    A command gets the event as JSON on its standard input, and runs where the sender does, if that
-    was started with --allow-commands.
+    A command receives the event as JSON on stdin. It runs on the notify worker, which must be
+    started with --allow-commands.
 
     \b
     Examples:
@@ -139,7 +139,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         settings,
         lambda: as_json(stored),
         name=stored.name,
-        text=lambda: click.echo(f"{sentence}: told of {_events(stored)} of {_watched(stored)}"),
+        text=lambda: click.echo(f"{sentence}: sends {_events(stored)} for {_watched(stored)}"),
     )
     if missing:
         _output.note(missing)
@@ -175,7 +175,9 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
 def _payload(options: Mapping[str, Any]) -> NotifyPayload:
     webhook, command = options["webhook"], options["command"]
     if (webhook is None) == (not command):
-        raise click.UsageError("say where to: give --webhook URL, or a command after --")
+        raise click.UsageError(
+            "expected one destination: give --webhook URL, or a command after --"
+        )
     if webhook is None and (options["secret"] or options["headers"]):
         raise click.UsageError("--secret and --header need --webhook")
     try:
@@ -192,9 +194,9 @@ def _payload(options: Mapping[str, Any]) -> NotifyPayload:
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, namespace: str) -> None:
-    """List subscriptions, of one NAMESPACE (billing/, or without the slash) or of all.
+    """List the subscriptions in NAMESPACE (billing or billing/), or in all namespaces.
 
-    FAILED counts notifications that are given up: tocsin run retry delivers them after all.
+    FAILED counts notifications that failed permanently. Resend them with `tocsin run retry`.
 
     \b
     Examples:
@@ -230,7 +232,7 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
 @global_options
 @pass_settings
 def get(settings: Settings, /, *, name: str) -> None:
-    """Show one subscription, and why its oldest notification waits.
+    """Show a subscription and why its oldest pending notification is waiting.
 
     \b
     Examples:
@@ -248,9 +250,9 @@ def get(settings: Settings, /, *, name: str) -> None:
         ("jobs", _watched(found)),
         ("to", _target(found)),
         ("queue", found.queue),
-        ("state", "paused: it is told of nothing" if found.paused else "on"),
+        ("state", "paused: it receives no events" if found.paused else "on"),
         ("waiting", str(found.active_run_count)),
-        *([("waits", found.waits_for)] if found.waits_for else []),
+        *([("wait reason", found.waits_for)] if found.waits_for else []),
         ("failed", str(found.dead_letter_count)),
         ("dropped", dropped),
     ]
@@ -261,11 +263,15 @@ def get(settings: Settings, /, *, name: str) -> None:
 
 @notification.command(short_help="Delete subscriptions.")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
-@click.option("--cancel-waiting", is_flag=True, help="Give up what waits; else refused.")
+@click.option(
+    "--cancel-waiting",
+    is_flag=True,
+    help="Cancel pending notifications, which otherwise prevent deletion.",
+)
 @global_options
 @pass_settings
 def delete(settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool) -> None:
-    """Delete subscriptions, in the order given; the first refusal stops it.
+    """Delete subscriptions in the order given, stopping at the first error.
 
     \b
     Examples:
@@ -286,15 +292,16 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool)
     type=DURATION,
     default=TEST_WAIT,
     metavar="DURATION",
-    help="Wait no longer.  [default: 30s]",
+    help="How long to wait for delivery.  [default: 30s]",
 )
 @global_options
 @pass_settings
 @click.pass_context
 def test(ctx: click.Context, settings: Settings, /, *, name: str, wait_timeout: timedelta) -> None:
-    """Send an event of the kind `test` all the way, as every other is sent.
+    """Send a `test` event through the normal delivery path.
 
-    Exit code 10: it was given up; 12: it is not delivered yet, and the reason is shown.
+    Exits with 10 if delivery failed permanently, or 12 if it is still pending, and prints the
+    reason.
 
     \b
     Examples:
@@ -321,7 +328,7 @@ def _told(run: Run) -> str:
     why = f": {error.message or error.kind}" if error else ""
     if not run.state.is_final:
         return _output.safe(
-            f"{run.name} is not delivered yet, {run.state_reason or 'it waits'}{why}"
+            f"{run.name} is not delivered yet, {run.state_reason or 'pending'}{why}"
         )
     if exit_code(run) == 0:
         return f"{run.name} was delivered at attempt {run.attempt_count}"
@@ -331,7 +338,7 @@ def _told(run: Run) -> str:
 def _subscription(client: Client, name: str) -> Job:
     found = client.get_job(name)
     if found.notify is None:
-        raise NotFound(f"job {found.name} is no subscription", reason="JOB_NOT_FOUND")
+        raise NotFound(f"job {found.name} is not a subscription", reason="JOB_NOT_FOUND")
     return found
 
 
@@ -350,7 +357,7 @@ def _target(job: Job) -> str:
         return f"handler {job.handler}"
     payload = _read(job)
     if payload is None:
-        return "nothing that can be read"
+        return "(invalid payload)"
     return payload.webhook.url if payload.webhook is not None else " ".join(payload.command)
 
 

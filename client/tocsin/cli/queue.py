@@ -47,10 +47,10 @@ class RateParam(ParamType):
 @click.group()
 @global_options
 def queue() -> None:
-    """Limit, pause and look at queues.
+    """Inspect, limit and pause queues.
 
-    A queue is there as soon as a job names it. Its limits hold for all its runs, whichever job they
-    are of, and are kept exactly when the leader changes. What waits for a limit is late, not lost.
+    A queue exists as soon as a job uses it. Its limits apply to all its runs and stay exact across
+    leader changes. Limits delay runs; they do not drop them.
 
     \b
     Examples:
@@ -63,9 +63,10 @@ def queue() -> None:
 @click.group()
 @global_options
 def namespace() -> None:
-    """Limit, pause and look at namespaces: the runs of all their jobs, in whatever queue.
+    """Inspect, limit and pause namespaces.
 
-    Namespaces of equal priority take turns in any case, however much each has waiting.
+    A namespace's limits apply to the runs of all its jobs, in every queue. At equal priority,
+    namespaces take turns regardless of their backlog.
 
     \b
     Examples:
@@ -85,7 +86,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
         "filter_",
         default="",
         metavar="TERMS",
-        help="Such as 'paused=true limited=true'; all terms must hold.",
+        help="Only those that match all terms, such as 'paused=true limited=true'.",
     )
     @stale_option
     @global_options
@@ -99,7 +100,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
             [
                 Column(noun.upper(), lambda queue: queue.name),
                 Column("STATE", _shown_state),
-                Column("HELD", _shown_held, right=True),
+                Column("LEASED", _shown_held, right=True),
                 Column("WAITING", lambda queue: str(queue.waiting_run_count), right=True),
                 Column("RATE", lambda queue: _shown_rate(queue.rate_limit)),
                 *(
@@ -133,7 +134,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
     _describe(
         get,
-        f"Show one {noun}: its limits, and how many of its runs wait and are held.",
+        f"Show a {noun}'s limits and its numbers of pending and leased runs.",
         f"tocsin {noun} get NAME",
         f"tocsin {noun} get NAME -o yaml",
     )
@@ -144,21 +145,22 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
         "--max-concurrent",
         type=Whole(0, 1_000_000),
         metavar="N",
-        help="Runs that workers may hold at once; 0 for any number.  [default: as it is]",
+        help="Maximum concurrent runs; 0 for no limit.  [default: unchanged]",
     )
     @click.option(
         "--rate",
         type=RateParam(),
         metavar="RUNS/INTERVAL",
-        help="How many runs are given out, such as 10/s or 100/1m, or none.  [default: as it is]",
+        help="Maximum dispatch rate, such as 10/s or 100/1m, or none.  [default: unchanged]",
     )
     @click.option(
         "--burst",
         type=Whole(1, 1_000_000),
         metavar="N",
-        help="How many of them at once after a silence.  [default: 1 with --rate, else as it is]",
+        help="Runs that can start at once after an idle period.  [default: 1 with --rate, "
+        "otherwise unchanged]",
     )
-    @click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
+    @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
     @global_options
     @pass_settings
     def set_(
@@ -172,7 +174,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
         dry_run: bool,
     ) -> None:
         if max_concurrent is None and rate is None and burst is None:
-            raise click.UsageError("say what to set: --max-concurrent, --rate or --burst")
+            raise click.UsageError("nothing to set: give --max-concurrent, --rate or --burst")
         with settings.client() as client:
             before = client.get_queue(name, kind)
             wanted = Queue(
@@ -190,15 +192,15 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
     _describe(
         set_,
-        f"Set limits of a {noun}; what is left out stays as it is. What is held already goes on.",
+        f"Set the limits of a {noun}. Omitted limits are unchanged, and leased runs continue.",
         f"tocsin {noun} set NAME --max-concurrent 20",
         f"tocsin {noun} set NAME --rate 100/1m --burst 10",
         f"tocsin {noun} set NAME --rate none --max-concurrent 0",
     )
 
-    @group.command(short_help=f"Give out nothing of a {noun} for a while.")
+    @group.command(short_help=f"Stop dispatching a {noun}'s runs.")
     @click.argument("name", shell_complete=names_of)
-    @click.option("--note", default="", help="Who and why, shown with all that waits.")
+    @click.option("--note", default="", help="Reason for the pause, shown with pending runs.")
     @global_options
     @pass_settings
     def pause(settings: Settings, /, *, name: str, note: str) -> None:
@@ -209,11 +211,11 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
     _describe(
         pause,
-        f"Stop giving out the runs of a {noun}. What workers hold goes on; jobs go on firing.",
+        f"Stop dispatching a {noun}'s runs. Leased runs continue, and jobs still create runs.",
         f"tocsin {noun} pause NAME --note 'maintenance until 14:00, ask ops'",
     )
 
-    @group.command(short_help=f"Give out the runs of a {noun} again.")
+    @group.command(short_help=f"Resume a paused {noun}.")
     @click.argument("name", shell_complete=names_of)
     @global_options
     @pass_settings
@@ -223,7 +225,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
     _describe(
         resume,
-        f"End the pause of a {noun}: what waits is given out in its order, within the limits.",
+        f"Resume a paused {noun}. Pending runs are dispatched in order, within the limits.",
         f"tocsin {noun} resume NAME",
     )
 
@@ -239,7 +241,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
     _describe(
         delete,
-        f"Remove limits and pause of {noun}s; their jobs and runs stay.",
+        f"Remove the limits of {noun}s and unpause them. Their jobs and runs are kept.",
         f"tocsin {noun} delete NAME",
     )
 
@@ -273,7 +275,7 @@ def _note_if_unused(client: Client, found: Queue) -> None:
     of_queue = found.kind is QueueKind.QUEUE
     jobs = client.list_jobs(*(("", f"queue={found.name}") if of_queue else (found.name,)))
     if next(iter(jobs), None) is None:
-        nobody = "no job and no worker is" if of_queue else "no job is"
+        nobody = "no jobs or workers" if of_queue else "no jobs"
         _output.note(f"note: {nobody} in {found.kind.value.lower()} {found.name}")
 
 
@@ -289,7 +291,7 @@ def _print(found: Queue) -> None:
         [
             (noun, found.name),
             ("state", _shown_state(found)),
-            ("held", _shown_held(found)),
+            ("leased", _shown_held(found)),
             ("waiting", str(found.waiting_run_count)),
             ("rate", _shown_rate(found.rate_limit)),
             *([("workers", str(found.worker_count))] if found.kind is QueueKind.QUEUE else []),

@@ -21,19 +21,35 @@ ALL = "all"
 SHOWN = 20  # runs that are listed for people
 
 
-@click.command(short_help="Make the data folders of a cluster from a backup.")
+@click.command(short_help="Restore a cluster's data directories from a backup.")
 @click.argument("backup", type=READABLE_FILE)
-@click.option("--node", default=ALL, metavar="ID", show_default=True, help="Which folder to make.")
+@click.option(
+    "--node",
+    default=ALL,
+    metavar="ID",
+    show_default=True,
+    help="Node whose data directory to create.",
+)
 @click.option(
     "--floor",
     type=Whole(0),
     default=0,
     metavar="INDEX",
-    help="Fencing tokens must be above this one, in case a clock was wrong.",
+    help="Start fencing tokens above this value, in case a clock was wrong.",
 )
-@click.option("--at", type=Whole(1), metavar="INDEX", help="As another machine printed.")
-@click.option("--incarnation", default="", metavar="ID", help="As another machine printed.")
-@click.option("--data-dir", metavar="DIR", help="In place of the file's data_dir.")
+@click.option(
+    "--at",
+    type=Whole(1),
+    metavar="INDEX",
+    help="Value printed by the restore on the first machine.",
+)
+@click.option(
+    "--incarnation",
+    default="",
+    metavar="ID",
+    help="Value printed by the restore on the first machine.",
+)
+@click.option("--data-dir", metavar="DIR", help="Override data_dir from the cluster file.")
 @config_option
 @output_option
 @pass_settings
@@ -48,15 +64,15 @@ def restore(
     incarnation: str,
     data_dir: str | None,
 ) -> None:
-    """Make the data folders of a cluster from BACKUP, while none of its nodes runs.
+    """Restore a cluster's data directories from BACKUP. Stop all nodes first.
 
-    The folders must be empty: move the old ones away, and keep them. The restored log starts far
-    above every fencing token that was given out, its first entry ends every lease, and nodes and
-    workers of the cluster as it was before are refused. What came after the backup is gone; what
-    was due since then runs late.
+    The directories must be empty: move the old ones aside and keep them. The restored log starts
+    far above every fencing token issued so far, and its first entry ends all leases. Nodes and
+    workers from before the restore are rejected. Changes made after the backup are lost;
+    occurrences due since then run late.
 
-    All nodes must start alike. Where they are on several machines, make one folder first and pass
-    what it prints, --at and --incarnation, on each of the others.
+    All nodes must start from identical data. On several machines, restore one node first, then pass
+    the --at and --incarnation values that it prints on each other machine.
 
     \b
     Examples:
@@ -65,7 +81,7 @@ def restore(
     """
     need_node("tocsin restore")
     if (at is None) != (not incarnation):
-        raise click.UsageError("--at and --incarnation belong together")
+        raise click.UsageError("--at and --incarnation must be given together")
     config = checked_config(settings.cluster_file)
     if data_dir:
         config = dataclasses.replace(config, data_dir=Path(data_dir).absolute())
@@ -112,13 +128,13 @@ def _make(config: Any, node: str, backup: Path, **decided: Any) -> tuple[dict[st
 def _tell(plan: Any, made: dict[str, Path], missing: list[str], again: list[str]) -> None:
     for node_id, folder in made.items():
         click.echo(f"{node_id}  {_output.safe(str(folder))}")
-    click.echo(f"entry {plan.backup_index} of the backup goes on at {plan.at}")
+    click.echo(f"restored entry {plan.backup_index} of the backup; the log continues at {plan.at}")
     click.echo(f"incarnation {plan.incarnation}")
     if plan.in_flight:
-        click.echo("runs that workers held in the backup, and that may have gone on since:")
+        click.echo("runs that were leased at the time of the backup and may have continued since:")
         for name in plan.in_flight[:SHOWN]:
             click.echo(f"  {_output.safe(name)}")
         if len(plan.in_flight) > SHOWN:
             click.echo("  and more: tocsin cluster status -o json, once the cluster is up")
     for node_id in missing:
-        _output.note(f"where {node_id} runs: {shlex.join([*again, node_id])}")
+        _output.note(f"on the machine of {node_id}, run: {shlex.join([*again, node_id])}")

@@ -42,10 +42,10 @@ _NAME = click.argument(
 @click.group()
 @global_options
 def run() -> None:
-    """See, watch, wait for, cancel and retry runs.
+    """List, watch, wait for, cancel and retry runs.
 
-    A run is named NAMESPACE/JOB/TIME, such as default/hello/20261129T070000Z; the namespace
-    `default` may be left out.
+    Run names have the form NAMESPACE/JOB/TIME, such as default/hello/20261129T070000Z. The
+    namespace `default` can be omitted.
 
     \b
     Examples:
@@ -58,16 +58,16 @@ def run() -> None:
 @run.command("list", short_help="List runs, newest first.")
 @click.argument("job", default="", shell_complete=_complete.jobs)
 @click.option("--state", type=_STATES, help="Only runs in this state.")
-@click.option("--cause", type=_CAUSES, help="Only runs made by this.")
+@click.option("--cause", type=_CAUSES, help="Only runs with this cause.")
 @click.option(
-    "--queue", metavar="NAME", shell_complete=_complete.queues, help="Only runs of this queue."
+    "--queue", metavar="NAME", shell_complete=_complete.queues, help="Only runs in this queue."
 )
 @click.option(
     "--filter",
     "filter_",
     default="",
     metavar="TERMS",
-    help="Further terms, such as 'label.team=pay ended>=2026-11-29T07:00:00Z'; all must hold.",
+    help="Only runs that match all terms, such as 'label.team=pay ended>=2026-11-29T07:00:00Z'.",
 )
 @stale_option
 @click.option(
@@ -75,7 +75,7 @@ def run() -> None:
     type=Whole(min=0),
     default=LIST_LIMIT,
     show_default=True,
-    help="At most so many; 0 for all.",
+    help="Maximum runs to list; 0 for all.",
 )
 @global_options
 @pass_settings
@@ -91,7 +91,7 @@ def list_(
     stale: bool,
     limit: int,
 ) -> None:
-    """List runs, newest first: of JOB, of a namespace written with a slash at its end, or of all.
+    """List the runs of JOB, of a namespace (billing/), or of all jobs, newest first.
 
     \b
     Examples:
@@ -147,7 +147,7 @@ def _last(run: Run, field: str) -> str:
 @global_options
 @pass_settings
 def get(settings: Settings, /, *, name: str, stale: bool) -> None:
-    """Show one run: its state, why it waits or failed, and each attempt with its fencing token.
+    """Show a run's state, why it is waiting or failed, and each attempt with its fencing token.
 
     \b
     Examples:
@@ -160,16 +160,16 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
     )
 
 
-@run.command("output", short_help="Print what a run printed.")
+@run.command("output", short_help="Print a run's output.")
 @_NAME
 @stale_option
 @global_options
 @pass_settings
 def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
-    """Print what a run left: the output of a shell command, the body of an HTTP answer.
+    """Print a shell command's output or an HTTP response body.
 
-    Of other handlers, the result as it is, byte for byte. For a run without a result, what its last
-    attempt said when it failed, which ends with the end of its output.
+    For other handlers, prints the raw result. If the run has no result, prints the error of its
+    last attempt, which includes the end of the output.
 
     \b
     Examples:
@@ -187,7 +187,7 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
         _output.note(f"{found.name} has not ended, so there is no output yet")
     left_out = rest.get("output_truncated_bytes") or rest.get("body_truncated")
     if left_out:
-        _output.note("a part of it was too long to be kept")
+        _output.note("the output was truncated")
     raw = found.result if text is None else text.encode(errors="replace")
     if settings.output == "json":
         data = {"run": found.name, "output": raw.decode(errors="backslashreplace")}
@@ -208,19 +208,19 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     "filter_",
     default="",
     metavar="TERMS",
-    help="Further terms, such as 'queue=slow label.team=pay'; all must hold.",
+    help="Only runs that match all terms, such as 'queue=slow label.team=pay'.",
 )
 @click.option(
     "--count",
     type=Whole(min=1),
     metavar="N",
-    help="Stop after so many changes.  [default: go on until Ctrl-C]",
+    help="Stop after N changes.  [default: continue until Ctrl-C]",
 )
 @click.option(
     "--from-revision",
     type=Whole(min=0),
     default=0,
-    help="Everything that changed after this revision, ended runs too.",
+    help="Show all changes after this revision, including finished runs.",
 )
 @global_options
 @pass_settings
@@ -234,12 +234,11 @@ def watch(
     count: int | None,
     from_revision: int,
 ) -> None:
-    """Follow the runs of JOB, of a namespace (billing/), or all, until Ctrl-C.
+    """Follow the runs of JOB, of a namespace (billing/), or of all jobs, until Ctrl-C.
 
-    Prints one line each time a run changes.
-
-    Begins with the runs that are under way. Goes on by itself when the leader changes, and leaves
-    nothing out but steps that one run passed through in between. With -o json, one object per line.
+    Prints the active runs, then one line for each change. After a leader change it resumes
+    automatically; it may skip a run's intermediate states, but never a run. With -o json, prints
+    one object per line.
 
     \b
     Examples:
@@ -266,7 +265,7 @@ def watch(
                     return
             caught_up = caught_up or changes.caught_up
             if changes.leaderless:
-                _output.note("no node leads: nothing changes until one does; going on watching")
+                _output.note("no leader: still watching, but nothing changes until one is elected")
 
 
 def _print_change(settings: Settings, run: Run) -> None:
@@ -287,13 +286,13 @@ def _print_change(settings: Settings, run: Run) -> None:
     )
 
 
-@run.command(short_help="Wait for the end of a run.")
+@run.command(short_help="Wait for a run to finish.")
 @_NAME
 @click.option(
     "--timeout",
     type=DURATION,
     metavar="DURATION",
-    help="Wait at most this long.  [default: for ever]",
+    help="How long to wait.  [default: no limit]",
 )
 @cluster_options
 @pass_settings
@@ -301,9 +300,9 @@ def _print_change(settings: Settings, run: Run) -> None:
 def wait(
     ctx: click.Context, settings: Settings, /, *, name: str, timeout: timedelta | None
 ) -> None:
-    """Wait until a run has ended, however it ends.
+    """Wait for a run to finish.
 
-    Exit code: 0 succeeded, 10 failed, 11 cancelled, 12 not ended within --timeout.
+    Exit codes: 0 succeeded, 10 failed, 11 cancelled, 12 not finished within --timeout.
 
     \b
     Examples:
@@ -329,28 +328,28 @@ def _wide_options(function: Function) -> Function:
             "--filter",
             "filter_",
             metavar="TERMS",
-            help="All that match, such as 'state=FAILED label.team=pay ended>=2026-11-29'; '*' for "
-            "all.",
+            help="Select runs that match all terms, such as 'state=FAILED label.team=pay "
+            "ended>=2026-11-29'; '*' selects all.",
         ),
         click.option(
             "--job",
             default="",
             metavar="JOB",
             shell_complete=_complete.jobs,
-            help="With --filter: of this job, or of a namespace written with a slash at its end.",
+            help="Restrict --filter to this job, or to a namespace (billing/).",
         ),
-        click.option("--dry-run", is_flag=True, help="Say what would be changed; change nothing."),
-        click.option("--yes", is_flag=True, help="Do not ask before changing all that match."),
+        click.option("--dry-run", is_flag=True, help="Show what would change without changing it."),
+        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
     )
     for option in reversed(options):
         function = option(function)
     return function
 
 
-@run.command(short_help="Ask for the end of runs.")
+@run.command(short_help="Cancel runs.")
 @_NAMES
 @_wide_options
-@click.option("--reason", default="", help="Shown with the runs.")
+@click.option("--reason", default="", help="Reason for cancelling, shown with the runs.")
 @global_options
 @pass_settings
 @click.pass_context
@@ -363,12 +362,13 @@ def cancel(
     reason: str,
     **wide: Any,
 ) -> None:
-    """Ask for the end of runs: one that waits ends at once, another when its worker stopped it.
+    """Cancel runs. A pending run ends immediately; a leased run ends when its worker stops it.
 
-    With --filter, of all unfinished runs that match. The cluster does that in pieces and goes on
-    with it if this command is stopped.
+    With --filter, cancels all unfinished runs that match. The cluster does this in batches and
+    continues if this command is interrupted.
 
-    Exit code: 0 all asked, 3 none of the refused ones exists, 4 refused, such as ended already.
+    Exit codes: 0 all accepted, 3 some runs were not found, 4 some were refused for another reason,
+    such as having finished.
 
     \b
     Examples:
@@ -396,21 +396,22 @@ def cancel(
     _show_results(ctx, settings, results, done="cancel requested")
 
 
-@run.command(short_help="Run again what failed or was cancelled.")
+@run.command(short_help="Retry failed or cancelled runs.")
 @_NAMES
 @_wide_options
 @global_options
 @pass_settings
 @click.pass_context
 def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **wide: Any) -> None:
-    """Make runs that failed or were cancelled wait again, with all their attempts before them.
+    """Requeue failed or cancelled runs with a full set of attempts.
 
-    They keep their idempotency key, and what their job was when they were made: to run a command or
-    a payload that was mended since, use tocsin job trigger. With --filter, all that match; runs
-    that succeeded, and those that their start deadline ended, are left alone. The cluster does
-    that in pieces and goes on with it if this command is stopped.
+    A run keeps its idempotency key and its original job definition. To run a corrected command or
+    payload, use `tocsin job trigger`.
 
-    Exit code: 0 all wait again, 3 none of the refused ones exists, 4 refused.
+    With --filter, retries all matching runs except those that succeeded or missed their start
+    deadline. The cluster does this in batches and continues if this command is interrupted.
+
+    Exit codes: 0 all requeued, 3 some runs were not found, 4 some were refused for another reason.
 
     \b
     Examples:
@@ -426,7 +427,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             ),
             parent=parent_of(wide["job"]),
             verb="retry",
-            done="waiting again:",
+            done="requeued",
             dry_run=wide["dry_run"],
             yes=wide["yes"],
         )
@@ -435,7 +436,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
         results = client.retry_runs(names)
-    _show_results(ctx, settings, results, done="waiting again")
+    _show_results(ctx, settings, results, done="requeued")
 
 
 def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
@@ -445,14 +446,14 @@ def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
         click.UsageError: by neither, or by both; or a name is a job's.
     """
     if bool(names) == (filter_ is not None):
-        raise click.UsageError("name the runs, or say which with --filter")
+        raise click.UsageError("give either run names or --filter")
     if filter_ is None and job:
-        raise click.UsageError("--job needs a --filter; '*' stands for all of its runs")
+        raise click.UsageError("--job needs a --filter; '*' selects all of its runs")
     if filter_ is not None and not filter_.strip():
-        raise click.UsageError("an empty --filter says nothing; '*' stands for all")
+        raise click.UsageError("--filter is empty; '*' selects all runs")
     for name in filter(is_job, names):
         wide = f"tocsin run {click.get_current_context().info_name} --filter '*' --job {name}"
-        raise click.UsageError(f"{name} is a job and not a run; for all of its runs: {wide}")
+        raise click.UsageError(f"{name} is a job, not a run; for all of its runs: {wide}")
     return filter_ is not None
 
 
@@ -520,7 +521,7 @@ def _tell_jobs(found: WideChange) -> None:
 def _confirm(question: str) -> None:
     """Raises click.UsageError where nobody can answer."""
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} say --yes, or look first with --dry-run")
+        raise click.UsageError(f"{question} pass --yes to confirm, or --dry-run to preview")
     click.confirm(question, abort=True, err=True)
 
 
@@ -536,7 +537,7 @@ def _show_results(
         results,
         [
             Column("RUN", lambda item: item.name),
-            Column("ANSWER", lambda item: done if item.ok else "refused"),
+            Column("RESULT", lambda item: done if item.ok else "refused"),
             Column("WHY", lambda item: item.message or item.reason or "-"),
         ],
         to_json=_item_json,

@@ -25,13 +25,13 @@ POLL_S = 0.2  # between two looks at a change that is waited for
 MOVES_SHOWN = 1_000  # unless told otherwise
 
 
-@click.group(short_help="Use an update of the time zone database.")
+@click.group(short_help="Update the time zone database.")
 @global_options
 def tzdata() -> None:
-    """See which time zone rules the cluster plans with, and change to an update of them.
+    """Show and update the time zone database that the cluster uses.
 
-    Nodes with another release of tzdata go on planning by the cluster's rules, so nothing moves
-    before you say so: install it on every node, look at the plan, and apply it.
+    Installing a new tzdata release on a node does not change any schedule. Install it on every
+    node, review the plan, then apply it.
 
     \b
     Examples:
@@ -41,11 +41,11 @@ def tzdata() -> None:
     """
 
 
-@tzdata.command(short_help="Show which release is in use, and who has which.")
+@tzdata.command(short_help="Show the active and installed releases.")
 @global_options
 @pass_settings
 def status(settings: Settings) -> None:
-    """Show which release the cluster plans with, which each node has, and how far a change is.
+    """Show the active release, each node's installed release, and the progress of an update.
 
     \b
     Examples:
@@ -59,23 +59,23 @@ def status(settings: Settings) -> None:
     )
 
 
-@tzdata.command(short_help="List the fires that the leader's release would move.")
+@tzdata.command(short_help="List the occurrences that an update would move.")
 @click.option(
     "-n",
     "--limit",
     type=Whole(1),
     default=MOVES_SHOWN,
     show_default=True,
-    help="List at most so many jobs.",
+    help="Maximum jobs to list.",
 )
 @global_options
 @pass_settings
 def plan(settings: Settings, /, *, limit: int) -> None:
-    """List the fires that the leader's release would move; changes nothing.
+    """List the occurrences that the leader's tzdata release would move. Changes nothing.
 
-    One line for each job that is concerned: its next fire, or the first one of the next two years
-    that moves. LATE fires at once, since its new instant has passed. An instant after DECIDED comes
-    by the new rules and does not fire, since that local time was decided by the old ones.
+    Prints one line per affected job: the first occurrence in the next two years that moves. LATE
+    marks an occurrence that fires immediately because its new time has passed. DECIDED lists new
+    times that will not fire, because the same local time was already processed under the old rules.
 
     \b
     Examples:
@@ -92,16 +92,17 @@ def plan(settings: Settings, /, *, limit: int) -> None:
     )
 
 
-@tzdata.command(short_help="Plan with the leader's release from now on.")
-@click.option("--no-wait", is_flag=True, help="Do not wait until it has reached all jobs.")
+@tzdata.command(short_help="Switch to the leader's release.")
+@click.option("--no-wait", is_flag=True, help="Do not wait until all jobs are replanned.")
 @global_options
 @pass_settings
 def apply(settings: Settings, /, *, no_wait: bool) -> None:
-    """Plan with the leader's release from now on, and wait until it has reached all jobs.
+    """Switch to the leader's tzdata release and wait until all jobs are replanned.
 
-    Refused until every node has it. Local times are compared: one that is not decided yet comes at
-    its new instant, or at once, late, if that has passed; one that is decided does not come again.
-    It goes on when this command is stopped, and under another leader. A repeat is harmless.
+    Every node must have the release installed. Occurrences are matched by local time. An
+    unprocessed one fires at its new time, or immediately if that has passed; a processed one does
+    not fire again. The update continues if this command is interrupted or the leader changes, and
+    is safe to repeat.
 
     \b
     Examples:
@@ -149,8 +150,8 @@ def _print_status(found: TzdataStatus) -> None:
         [[one.id, "yes" if one.reachable else "NO", one.release or "-"] for one in found.members],
     )
     click.echo(
-        f"the cluster plans with {found.release or '-'}, the leader has {found.leader_release};"
-        f" {found.zoned_job_count} jobs are planned in a time zone"
+        f"the cluster uses {found.release or '-'}, the leader has {found.leader_release}; "
+        f"{found.zoned_job_count} jobs use a time zone"
     )
     if found.change is not None:
         click.echo(_change_words(found.change))
@@ -158,7 +159,7 @@ def _print_status(found: TzdataStatus) -> None:
 
 def _print_plan(found: TzdataPlan, limit: int) -> None:
     if found.release == found.new_release:
-        click.echo(f"the cluster plans with {found.release} already")
+        click.echo(f"the cluster already uses {found.release}")
         return
     if found.moves:
         _output.table(
@@ -167,15 +168,15 @@ def _print_plan(found: TzdataPlan, limit: int) -> None:
         )
     zones = len(found.changed_zones)
     click.echo(
-        f"{found.release} to {found.new_release}: {zones} zones in use have other rules,"
-        f" {len(found.moves)} jobs are moved"
+        f"{found.release} to {found.new_release}: rules change in {zones} zones in use, "
+        f"{len(found.moves)} jobs move"
     )
     if found.next_page_token:
-        click.echo(f"and there are more: --limit takes more than {limit}")
+        click.echo(f"more jobs are affected: raise --limit above {limit}")
 
 
 def _row(move: TzdataMove) -> list[str]:
-    notes = ["LATE: fires at once"] if move.late else []
+    notes = ["LATE: fires immediately"] if move.late else []
     if move.decided_time:
         notes.append("DECIDED " + ", ".join(map(shown_instant, move.decided_time[:3])))
     return [
@@ -190,14 +191,14 @@ def _row(move: TzdataMove) -> list[str]:
 
 def _print_applied(done: TzdataApplied) -> None:
     before = "already " if done.repeated else ""
-    click.echo(f"the cluster {before}plans with {done.release}")
+    click.echo(f"the cluster {before}uses {done.release}")
     if done.change is not None:
         click.echo(_change_words(done.change))
 
 
 def _change_words(change: WideChangeProgress) -> str:
     if change.end_time is None:
-        return f"its change goes on: {change.done_count} of {change.total_count} jobs planned anew"
-    return f"its change is over: {change.done_count} jobs planned anew by " + shown_instant(
+        return f"update in progress: {change.done_count} of {change.total_count} jobs replanned"
+    return f"update complete: {change.done_count} jobs replanned by " + shown_instant(
         change.end_time
     )

@@ -11,20 +11,24 @@ from tocsin.cli._numbers import Whole
 
 
 @click.command()
-@click.option("--scenario", "scenarios", metavar="NAME", multiple=True, help="Hold this one.")
-@click.option("--all", "everything", is_flag=True, help="Hold every scenario: about 25 minutes.")
-@click.option("--list", "listing", is_flag=True, help="List the scenarios, and hold none.")
-@click.option("--seed", type=int, help="Play this one again; default: a new one.")
-@click.option("--seeds", type=Whole(1), default=1, help="Seeds for each scenario.")
 @click.option(
-    "--at-once", type=Whole(1), default=1, help="Drills side by side; two need two cores."
+    "--scenario", "scenarios", metavar="NAME", multiple=True, help="Scenario to run.  [repeatable]"
 )
-@click.option("--minutes", type=float, help="Go on with new seeds for so long.")
-@click.option("--live", metavar="ADDRESS", help="On the cluster there, which is in use: see below.")
-@click.option("--namespace", help="For --live: a new one for everything it makes.")
-@click.option("--json", "json_file", metavar="FILE", help="Write every figure to a file.")
-@click.option("--html", "html_file", metavar="FILE", help="Write a report with pictures.")
-@click.option("--keep", is_flag=True, help="Keep the scratch folders, with data and logs.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Run every scenario; takes about 25 minutes."
+)
+@click.option("--list", "listing", is_flag=True, help="List the scenarios and exit.")
+@click.option("--seed", type=int, help="Seed to replay.  [default: random]")
+@click.option("--seeds", type=Whole(1), default=1, help="Number of seeds per scenario.")
+@click.option(
+    "--at-once", type=Whole(1), default=1, help="Scenarios to run in parallel; each needs a core."
+)
+@click.option("--minutes", type=float, help="Keep running with new seeds for this many minutes.")
+@click.option("--live", metavar="ADDRESS", help="Test the running cluster at this address.")
+@click.option("--namespace", help="New namespace for the jobs that --live creates.")
+@click.option("--json", "json_file", metavar="FILE", help="Write all results to this JSON file.")
+@click.option("--html", "html_file", metavar="FILE", help="Write an HTML report with charts.")
+@click.option("--keep", is_flag=True, help="Keep the temporary directories, with data and logs.")
 @click.pass_context
 def verify(
     ctx: click.Context,
@@ -43,17 +47,16 @@ def verify(
     html_file: str | None,
     keep: bool,
 ) -> None:
-    """Hurt scratch clusters on this machine, and check that every promise holds.
+    """Inject faults into temporary local clusters and check Tocsin's guarantees.
 
-    Starts real nodes and workers in a scratch folder, kills, freezes and cuts them off while
-    clients and schedules go on, and then judges from outside: what callers were told, what
-    handlers did, and what their target accepted. Prints a table and one line of JSON; exit code 0
-    only if no rule was broken.
+    Starts real nodes and workers, then kills, freezes and partitions them under load. Checks the
+    responses that clients received, what handlers did, and which writes their target accepted.
+    Prints a table and one line of JSON. Exits with 0 only if every check passes.
 
-    With --live ADDRESS (a node, a list of nodes, or a cluster.yaml) it starts no nodes and hurts
-    none. It makes canary jobs in a namespace of its own on that cluster, runs them with workers
-    of its own, which alone it kills and freezes, judges in the same way, and deletes the jobs
-    when it ends, also after Ctrl-C. It takes --minutes, one by default.
+    With --live ADDRESS (a node, a list of nodes, or a cluster.yaml), no node is started or
+    disturbed. The command creates canary jobs in a separate namespace, runs them on its own
+    workers, and kills and freezes only those workers. It deletes the jobs when it exits, even after
+    Ctrl-C. It runs for --minutes, one by default.
 
     \b
     Examples:
@@ -65,15 +68,15 @@ def verify(
     """
     need_node("tocsin verify")
     if live and (scenarios or everything or seeds > 1 or at_once > 1):
-        raise click.UsageError("--live holds one drill: no --scenario, --all, --seeds or --at-once")
+        raise click.UsageError("--live cannot be used with --scenario, --all, --seeds or --at-once")
     if minutes and seeds > 1:
-        raise click.UsageError("--minutes takes as many seeds as there is time for: no --seeds")
+        raise click.UsageError("--minutes cannot be used with --seeds")
     if namespace and not live:
-        raise click.UsageError("--namespace is for --live")
+        raise click.UsageError("--namespace needs --live")
     known = sorted(importlib.import_module("tocsin_node.verify.scenarios").SCENARIOS)
     for name in scenarios:
         if name not in known:
-            raise click.UsageError(f"no scenario {name}; there are {', '.join(known)}")
+            raise click.UsageError(f"unknown scenario {name}; choose from {', '.join(known)}")
     arguments = [f"--scenario={name}" for name in scenarios]
     arguments += ["--all"] * everything + ["--list"] * listing + ["--keep"] * keep
     arguments += [] if seed is None else [f"--seed={seed}"]

@@ -54,7 +54,7 @@ def _encodable(context: click.Context, option: click.Parameter, value: Any) -> A
 @click.group()
 @global_options
 def worker() -> None:
-    """Run commands, HTTP requests and notifications for the cluster; list and drain workers.
+    """Start the built-in shell, HTTP and notify workers; list and drain workers.
 
     \b
     Examples:
@@ -81,14 +81,14 @@ def worker() -> None:
     type=Whole(1, 10_000),
     default=8,
     show_default=True,
-    help="Commands to run at once.",
+    help="Maximum concurrent commands.",
 )
 @click.option(
     "--id",
     "worker_id",
     metavar="ID",
     callback=_encodable,
-    help="For people.  [default: host and process id]",
+    help="Worker name, shown in listings.  [default: host and process id]",
 )
 @cluster_options
 @pass_settings
@@ -100,11 +100,11 @@ def shell(
     slots: int,
     worker_id: str | None,
 ) -> None:
-    """Run the commands of shell jobs on this machine, as the user who starts it, until Ctrl-C.
+    """Run the commands of shell jobs on this machine, as the current user, until Ctrl-C.
 
-    A command finds TOCSIN_RUN, TOCSIN_IDEMPOTENCY_KEY, TOCSIN_NOMINAL_TIME and
-    TOCSIN_FENCING_TOKEN in its environment. Exit code 0 is success. The first Ctrl-C or SIGTERM
-    takes no further runs and waits for the commands under way; the second stops them.
+    Each command gets TOCSIN_RUN, TOCSIN_IDEMPOTENCY_KEY, TOCSIN_NOMINAL_TIME and
+    TOCSIN_FENCING_TOKEN in its environment. Exit code 0 means success. After the first Ctrl-C or
+    SIGTERM, the worker takes no new runs and waits for running commands. The second stops them.
 
     \b
     Examples:
@@ -122,7 +122,7 @@ def shell(
     ).run()
 
 
-@worker.command("http", short_help="Make the requests of HTTP jobs.")
+@worker.command("http", short_help="Send the requests of HTTP jobs.")
 @click.option(
     "--queue",
     "queues",
@@ -137,28 +137,31 @@ def shell(
     type=Whole(1, 10_000),
     default=8,
     show_default=True,
-    help="Requests to have under way at once.",
+    help="Maximum concurrent requests.",
 )
 @click.option(
     "--id",
     "worker_id",
     metavar="ID",
     callback=_encodable,
-    help="For people.  [default: host and process id]",
+    help="Worker name, shown in listings.  [default: host and process id]",
 )
 @click.option(
     "--allow-network",
     "networks",
     multiple=True,
     metavar="CIDR",
-    help="Call these addresses as well, such as 10.1.0.0/16.  [repeatable; default: public ones]",
+    help="Also allow requests to this network, such as 10.1.0.0/16.  [repeatable; default: "
+    "public addresses only]",
 )
-@click.option("--allow-private", is_flag=True, help="Call any address, this machine's included.")
+@click.option(
+    "--allow-private", is_flag=True, help="Allow requests to any address, including loopback."
+)
 @click.option(
     "--ca",
     type=READABLE_FILE,
     metavar="FILE",
-    help="Trust the certificates of this PEM file instead of the machine's.",
+    help="Trust the certificates in this PEM file instead of the system's.",
 )
 @cluster_options
 @pass_settings
@@ -173,12 +176,12 @@ def http_(
     allow_private: bool,
     ca: Path | None,
 ) -> None:
-    """Make the requests of jobs for handler http, until Ctrl-C.
+    """Send the requests of jobs with the handler `http`, until Ctrl-C.
 
-    A job's payload is JSON: url, and as needed method, headers, body, expected_status,
-    retryable_status, timeout_s, redirects_max. Each request says which attempt makes it:
-    Tocsin-Fencing-Token, Idempotency-Key, Tocsin-Run, Tocsin-Attempt. Private addresses are refused
-    unless allowed here, since whoever may create jobs decides what is called.
+    The payload is a JSON object with url and, optionally, method, headers, body, expected_status,
+    retryable_status, timeout_s and redirects_max. Each request has the headers
+    Tocsin-Fencing-Token, Idempotency-Key, Tocsin-Run and Tocsin-Attempt. Private addresses are
+    blocked by default, because anyone who can create a job chooses the URL.
 
     \b
     Examples:
@@ -224,9 +227,7 @@ def _trusted(ca: Path | None) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=ca)
     except ssl.SSLError as error:
-        raise click.UsageError(
-            f"--ca: {ca} has no certificates that can be read: {error}"
-        ) from None
+        raise click.UsageError(f"--ca: {ca} has no certificates in PEM format: {error}") from None
 
 
 @worker.command(short_help="Deliver notifications to webhooks and commands.")
@@ -236,7 +237,7 @@ def _trusted(ca: Path | None) -> ssl.SSLContext:
     multiple=True,
     metavar="NAME=FILE",
     callback=labels_callback,
-    help="Sign with what is in FILE for subscriptions that name NAME.  [repeatable]",
+    help="Read the signing secret NAME from FILE.  [repeatable]",
 )
 @click.option(
     "--allow-commands", is_flag=True, help="Run the commands of subscriptions on this machine."
@@ -255,36 +256,40 @@ def _trusted(ca: Path | None) -> ssl.SSLContext:
     type=Whole(1, 10_000),
     default=8,
     show_default=True,
-    help="Notifications to have under way at once.",
+    help="Maximum concurrent deliveries.",
 )
 @click.option(
     "--id",
     "worker_id",
     metavar="ID",
     callback=_encodable,
-    help="For people.  [default: host and process id]",
+    help="Worker name, shown in listings.  [default: host and process id]",
 )
 @click.option(
     "--allow-network",
     "networks",
     multiple=True,
     metavar="CIDR",
-    help="Call these addresses as well, such as 10.1.0.0/16.  [repeatable; default: public ones]",
+    help="Also allow requests to this network, such as 10.1.0.0/16.  [repeatable; default: "
+    "public addresses only]",
 )
-@click.option("--allow-private", is_flag=True, help="Call any address, this machine's included.")
+@click.option(
+    "--allow-private", is_flag=True, help="Allow requests to any address, including loopback."
+)
 @click.option(
     "--ca",
     type=READABLE_FILE,
     metavar="FILE",
-    help="Trust the certificates of this PEM file instead of the machine's.",
+    help="Trust the certificates in this PEM file instead of the system's.",
 )
 @cluster_options
 @pass_settings
 def notify(settings: Settings, /, **options: Any) -> None:
-    """Deliver the notifications of subscriptions (tocsin notification create), until Ctrl-C.
+    """Deliver notifications until Ctrl-C. See `tocsin notification create`.
 
-    A secret is at least 16 bytes of text, or whsec_ and base64; it stays in this process. Run two
-    of these on different machines: each event goes to one of them, and to the other if that fails.
+    A secret is at least 16 bytes of text, or whsec_ followed by base64. It never leaves this
+    process. For redundancy, run two notify workers on different machines: if one fails, the other
+    delivers its events.
 
     \b
     Examples:
@@ -331,9 +336,10 @@ def _secrets(files: Mapping[str, str]) -> dict[str, str]:
 @global_options
 @pass_settings
 def list_(settings: Settings) -> None:
-    """List the workers that have a session with the leader, and those that were lost with runs.
+    """List the workers connected to the leader, and lost workers.
 
-    A lost worker has no session and still holds leases: it returns, or they run out.
+    A lost worker is disconnected but still holds leases. It is listed as lost until it reconnects
+    or its leases expire.
 
     \b
     Examples:
@@ -350,7 +356,7 @@ def list_(settings: Settings) -> None:
             Column("BUSY", lambda worker: f"{worker.busy}/{worker.slots or '?'}", right=True),
             Column("QUEUES", lambda worker: ",".join(worker.queues)),
             Column("HANDLERS", lambda worker: ",".join(worker.handlers)),
-            Column("HEARD FROM", lambda worker: shown_instant(worker.last_heartbeat_time)),
+            Column("LAST HEARTBEAT", lambda worker: shown_instant(worker.last_heartbeat_time)),
             Column("STATE", _state),
             Column("SDK", lambda worker: worker.sdk, wide=True),
             Column("INSTANCE", lambda worker: worker.instance_id, wide=True),
@@ -361,7 +367,7 @@ def list_(settings: Settings) -> None:
     )
 
 
-@worker.command(short_help="Have workers finish what they do, and end.")
+@worker.command(short_help="Ask workers to finish their runs and exit.")
 @click.argument(
     "workers",
     nargs=-1,
@@ -370,17 +376,22 @@ def list_(settings: Settings) -> None:
     callback=_encodable,
     shell_complete=_complete.workers,
 )
-@click.option("--instance", metavar="ID", help="Only this process of the worker.")
-@click.option("--reason", default="", metavar="TEXT", help="For the worker's log.")
+@click.option("--instance", metavar="ID", help="Drain only this instance of the worker.")
+@click.option("--reason", default="", metavar="TEXT", help="Reason, written to the worker's log.")
 @click.option(
     "--deadline",
     type=DURATION,
     metavar="DURATION",
-    help="Stop what still runs after this; 0s: at once.  [default: let it finish]",
+    help="Stop runs that are still active after this long; 0s stops them now.  [default: no limit]",
 )
-@click.option("--wait", is_flag=True, help="Return when they are gone, with all runs reported.")
 @click.option(
-    "--wait-timeout", type=DURATION, metavar="DURATION", help="Wait no longer.  [default: no limit]"
+    "--wait", is_flag=True, help="Wait until the workers have reported all runs and exited."
+)
+@click.option(
+    "--wait-timeout",
+    type=DURATION,
+    metavar="DURATION",
+    help="Time limit for --wait.  [default: no limit]",
 )
 @global_options
 @pass_settings
@@ -397,11 +408,11 @@ def drain(
     wait: bool,
     wait_timeout: timedelta | None,
 ) -> None:
-    """Have workers take nothing more, finish what they have, and end with exit code 0.
+    """Ask workers to stop taking runs, finish their current runs, and exit with code 0.
 
-    As SIGTERM does, from anywhere. A worker keeps to it over changes of leader. To have it work
-    again, start it again. What is stopped by --deadline has used an attempt, and is tried again as
-    its job says. Exit code 12: with --wait-timeout, some are still there.
+    This is the remote equivalent of SIGTERM, and it survives leader changes. To use a drained
+    worker again, restart it. A run stopped by --deadline uses up an attempt and follows its job's
+    retry policy. Exits with 12 if workers remain after --wait-timeout.
 
     \b
     Examples:
@@ -412,7 +423,7 @@ def drain(
     if wait_timeout is not None and not wait:
         raise click.UsageError("--wait-timeout needs --wait")
     if instance and len(workers) > 1:
-        raise click.UsageError("--instance is for one worker: several are given")
+        raise click.UsageError("--instance is for one worker, but several were given")
     with settings.client() as client:
         told = {
             each.instance_id: each
@@ -423,7 +434,7 @@ def drain(
         }
         left = _left(client, told, wait_timeout) if wait else []
     if not told:
-        _output.note("they had left before it could be told")
+        _output.note("the workers have already disconnected")
     _output.show_list(
         settings,
         list(told.values()),

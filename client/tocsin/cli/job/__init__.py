@@ -29,9 +29,9 @@ from tocsin.cli.job import backfill, control, create, files, history, preview, s
 )
 @global_options
 def job() -> None:
-    """Define jobs, and see when they fire.
+    """Create, inspect and control jobs.
 
-    A job is named NAMESPACE/JOB; the namespace `default` may be left out.
+    Job names have the form NAMESPACE/JOB. The namespace `default` can be omitted.
 
     \b
     Examples:

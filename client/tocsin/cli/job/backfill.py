@@ -20,40 +20,44 @@ WATCH_EVERY_S = 1.0
 ASK_ABOVE = 100  # occurrences
 
 
-@click.command(short_help="Run times that were missed or skipped.")
+@click.command(short_help="Run missed or skipped occurrences.")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
     "--from",
     "from_time",
     type=BOUND,
     metavar="TIME",
-    help="Times from here on; a date means its midnight in UTC.",
+    help="Start of the range; a date means midnight UTC.",
 )
 @click.option(
     "--to",
     "to_time",
     type=BOUND,
     metavar="TIME",
-    help="Up to here, inclusive.  [default: the last decided one]",
+    help="End of the range, inclusive.  [default: the last processed occurrence]",
 )
 @click.option(
     "--max-concurrent",
     type=Whole(1, 100),
     default=10,
     show_default=True,
-    help="Runs of it that are not over, at a time.",
+    help="Maximum unfinished backfill runs at a time.",
 )
 @click.option(
     "--again",
     is_flag=True,
-    help="Every time of the schedule, also those that ran, and before the job was created.",
+    help="Include occurrences that already ran or that predate the job.",
 )
-@click.option("--dry-run", is_flag=True, help="Only say how many there are.")
-@click.option("--yes", is_flag=True, help=f"Do not ask, also if they are more than {ASK_ABOVE}.")
-@click.option("--wait", is_flag=True, help="Wait until all runs of it are over.")
-@click.option("--status", is_flag=True, help="Only say how far the newest one has come.")
-@click.option("--cancel", is_flag=True, help="End the one that goes on, and its runs that wait.")
-@click.option("--request-id", help="Makes a repeat harmless.  [default: a new one]")
+@click.option("--dry-run", is_flag=True, help="Only count the occurrences.")
+@click.option(
+    "--yes", is_flag=True, help=f"Do not ask for confirmation above {ASK_ABOVE} occurrences."
+)
+@click.option("--wait", is_flag=True, help="Wait for all backfill runs to finish.")
+@click.option("--status", is_flag=True, help="Show the progress of the latest backfill.")
+@click.option("--cancel", is_flag=True, help="Cancel the active backfill and its pending runs.")
+@click.option(
+    "--request-id", help="Unique id that makes this request safe to repeat.  [default: generated]"
+)
 @global_options
 @pass_settings
 def backfill(
@@ -72,11 +76,11 @@ def backfill(
     cancel: bool,
     request_id: str | None,
 ) -> None:
-    """Run what a job missed or skipped in a time, each under the name that it would have had.
+    """Run a job's missed or skipped occurrences in a time range, under their original run names.
 
-    What ran, or was covered by a run, is left alone, and so is what a calendar excludes; asking
-    again does nothing new. It goes on in the cluster. With --again everything in that time runs,
-    under names that hold the request id.
+    Occurrences that ran, were covered by another run, or are excluded by a calendar are left out,
+    so repeating a backfill is safe. The backfill continues in the cluster after this command exits.
+    With --again, every occurrence in the range runs, under a name that includes the request id.
 
     \b
     Examples:
@@ -107,9 +111,9 @@ def backfill(
             if dry_run or not counted.total_count:
                 words = f"would run {_times(counted.total_count)}"
                 if not counted.total_count and again:
-                    words = "nothing to run: the schedule names no time there"
+                    words = "nothing to run: the schedule has no occurrences in this range"
                 elif not counted.total_count:
-                    words = "nothing to run: no time was missed there; --again runs all the same"
+                    words = "nothing to run: no missed occurrences; --again reruns the range"
                 _show(settings, counted, words)
                 return
             if counted.total_count > ASK_ABOVE and not yes:
@@ -127,7 +131,7 @@ def backfill(
             time.sleep(WATCH_EVERY_S)
             found = client.get_backfill(name)
     if found is None:
-        _output.note(f"no backfill of {name} is known")
+        _output.note(f"no backfill found for {name}")
         return
     _show(settings, found, _words(found))
 
@@ -143,19 +147,19 @@ def _words(found: Backfill) -> str:
     if found.cancelled:
         done += ", cancelled"
     elif found.end_time is None:
-        done += ", going on"
+        done += ", in progress"
     if found.unfinished_count:
-        done += f"; {found.unfinished_count} not over"
+        done += f"; {found.unfinished_count} unfinished"
     first = shown_instant(found.from_time) if found.from_time else "-"
     last = shown_instant(found.to_time) if found.to_time else "-"
     return f"{found.job}, {first} to {last}: {done}"
 
 
 def _times(count: int) -> str:
-    return f"{count} time{'' if count == 1 else 's'}"
+    return f"{count} occurrence{('' if count == 1 else 's')}"
 
 
 def _confirm(question: str) -> None:
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} say --yes, or look first with --dry-run")
+        raise click.UsageError(f"{question} pass --yes to confirm, or --dry-run to preview")
     click.confirm(question, abort=True, err=True)

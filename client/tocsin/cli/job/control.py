@@ -32,15 +32,20 @@ from tocsin.types import (
 
 @click.command(short_help="Delete jobs.")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
-@click.option("--cancel-running", is_flag=True, help="Cancel what waits or runs; else refused.")
-@click.option("--yes", is_flag=True, help="Also where other jobs come after it.")
+@click.option(
+    "--cancel-running",
+    is_flag=True,
+    help="Cancel active runs. Without this, a job with active runs is not deleted.",
+)
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation if other jobs depend on the job."
+)
 @global_options
 @pass_settings
 def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool, yes: bool) -> None:
-    """Delete jobs, in the order given; the first refusal stops it.
+    """Delete jobs in the order given, stopping at the first error.
 
-    Jobs that come after a deleted one are not started by it any more, so it asks first if there are
-    any that are not deleted as well.
+    Asks for confirmation if a remaining job depends on a deleted one through --after.
 
     \b
     Examples:
@@ -62,21 +67,21 @@ def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
     more = f" and {len(dependants) - 5} more" if len(dependants) > 5 else ""
     names = ", ".join(dependants[:5]) + more
     if yes:
-        _output.note(f"warning: {names} came after {name}, and will not be started by it")
+        _output.note(f"warning: {name} will no longer trigger {names}")
         return
-    question = f"{names} would not be started any more; delete {name} all the same?"
+    question = f"{names} would no longer be triggered; delete {name} anyway?"
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} say --yes")
+        raise click.UsageError(f"{question} pass --yes to confirm")
     click.confirm(question, abort=True, err=True)
 
 
-@click.command(short_help="Stop firing a job for a while.")
+@click.command(short_help="Pause a job's schedule.")
 @click.argument("name", shell_complete=_complete.jobs)
-@click.option("--note", default="", help="Who and why, shown with the job.")
+@click.option("--note", default="", help="Reason for the pause, shown with the job.")
 @global_options
 @pass_settings
 def pause(settings: Settings, /, *, name: str, note: str) -> None:
-    """Stop deciding a job's times until it is resumed; its runs go on, and triggers still work.
+    """Pause a job's schedule. Active runs continue, and manual triggers still work.
 
     \b
     Examples:
@@ -86,12 +91,12 @@ def pause(settings: Settings, /, *, name: str, note: str) -> None:
         _show_change(settings, client.pause_job(name, note=note), "paused")
 
 
-@click.command(short_help="Go on firing a job.")
+@click.command(short_help="Resume a paused job.")
 @click.argument("name", shell_complete=_complete.jobs)
 @global_options
 @pass_settings
 def resume(settings: Settings, /, *, name: str) -> None:
-    """Go on firing a paused job; what came due meanwhile follows its misfire policy.
+    """Resume a paused job. Its misfire policy applies to occurrences missed while paused.
 
     \b
     Examples:
@@ -116,19 +121,22 @@ def _show_change(settings: Settings, job: Job, verb: str) -> None:
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
-    help="In place of the job's own, all of it; @- reads stdin.",
+    help="Replace the job's whole payload for this run; @- reads stdin.",
 )
 @click.option(
     "--request-id",
     metavar="ID",
-    help="Names the run and makes a repeat harmless; for this request alone.  [default: a new one]",
+    help="Unique id that names the run and makes this request safe to repeat.  [default: "
+    "generated]",
 )
-@click.option("--wait", is_flag=True, help="Wait for its end; exit code as of tocsin run wait.")
+@click.option(
+    "--wait", is_flag=True, help="Wait for the run to finish; exit codes match `tocsin run wait`."
+)
 @click.option(
     "--wait-timeout",
     type=DURATION,
     metavar="DURATION",
-    help="With --wait: at most this long.  [default: for ever]",
+    help="Time limit for --wait.  [default: no limit]",
 )
 @global_options
 @pass_settings
@@ -145,7 +153,7 @@ def trigger(
     wait: bool,
     wait_timeout: timedelta | None,
 ) -> None:
-    """Run a job now, whatever its schedule says. Prints the run.
+    """Run a job now, regardless of its schedule, and print the run.
 
     \b
     Examples:

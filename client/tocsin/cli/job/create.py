@@ -32,19 +32,19 @@ from tocsin.types import (
 )
 
 
-@click.command(short_help="Define a job, or change one.")
+@click.command(short_help="Create or update a job.")
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*FIELDS)
-@click.option("--update", is_flag=True, help="Change the job if it exists already.")
-@click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
+@click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
+@click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @global_options
 @pass_settings
 @usage_errors()
 def create(settings: Settings, /, *, name: str, **options: Any) -> None:
-    """Define a job: what to run, and when.
+    """Create a job that runs a command, an HTTP request or a handler.
 
-    Without a schedule it runs only when triggered. With --update the whole definition is replaced:
-    what you leave out goes back to its default.
+    A job without a schedule runs only when triggered. --update replaces the whole definition, so
+    omitted options return to their defaults.
 
     \b
     Examples:
@@ -59,8 +59,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     dry_run: bool = options["dry_run"]
     if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
         _output.note(
-            f"warning: --max-concurrent {definition.max_concurrent_runs} has no effect without "
-            "--overlap allow: the job's runs come one after the other"
+            f"warning: --max-concurrent {definition.max_concurrent_runs} has no effect "
+            "without --overlap allow: the job runs one run at a time"
         )
     with settings.client() as client:
         if options["update"]:
@@ -91,4 +91,4 @@ def _at_once(job: Job) -> str:
     past = [each.time for each in job.schedules if isinstance(each, At) and each.time <= created]
     if job.create_time != job.update_time or not past or job.exclusions:
         return ""
-    return f"; {shown_instant(max(past))} is past: due at once, late"
+    return f"; {shown_instant(max(past))} is in the past, so it is due immediately"

@@ -60,26 +60,26 @@ def files_option(function: Function) -> Function:
         required=True,
         type=click.Path(allow_dash=True),
         metavar="FILE",
-        help="YAML with one job for each document; a folder means its .yaml files; - is stdin.  "
+        help="YAML file with one job per document, or a directory of such files; - reads stdin.  "
         "[repeatable]",
     )(function)
 
 
-@click.command(short_help="Store the jobs of files.")
+@click.command(short_help="Create or update jobs from files.")
 @files_option
-@click.option("--dry-run", is_flag=True, help="Check everything, store nothing.")
+@click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @global_options
 @pass_settings
 @click.pass_context
 def apply(
     ctx: click.Context, settings: Settings, /, *, paths: Sequence[str], dry_run: bool
 ) -> None:
-    """Make the stored jobs what files say, creating them if need be; others are left alone.
+    """Create or update jobs from YAML files. Other jobs are not changed.
 
-    A document has the words of tocsin job create, with _ for -, and may list schedules. What it
-    leaves out goes back to its default. All documents are checked, by the cluster too, before
-    anything is stored: if one is refused, none is. Jobs are stored after those that they come
-    after, in whatever order they are written.
+    Each document defines one job. Its keys are the options of `tocsin job create`, with _ for -,
+    and it can list several schedules. Omitted keys return to their defaults. All documents are
+    validated first: if one is invalid, nothing is stored. Jobs are stored in dependency order,
+    regardless of their order in the files.
 
     \b
     Examples:
@@ -136,10 +136,10 @@ def apply(
 @pass_settings
 @click.pass_context
 def diff(ctx: click.Context, settings: Settings, /, *, paths: Sequence[str]) -> None:
-    """Show what applying files would change, next times included. Stores nothing.
+    """Show what `tocsin job apply` would change, including upcoming occurrences.
 
-    Exit code 0: nothing; 9: something. The cluster judges, so a definition that it would refuse is
-    an error here as well.
+    Exits with 0 if there are no changes and 9 if there are. The cluster validates the files, so an
+    invalid definition is an error. Nothing is stored.
 
     \b
     Examples:
@@ -175,24 +175,24 @@ def diff(ctx: click.Context, settings: Settings, /, *, paths: Sequence[str]) -> 
         ctx.exit(CHANGES_FOUND)
 
 
-@click.command(short_help="Write stored jobs as files.")
+@click.command(short_help="Print jobs as YAML for `tocsin job apply`.")
 @click.argument("names", nargs=-1, metavar="[JOB...]", shell_complete=_complete.jobs)
 @click.option(
     "--filter",
     "filter_",
     default="",
     metavar="TERMS",
-    help="Such as 'label.team=pay'; all must hold.",
+    help="Only jobs that match all terms, such as 'label.team=pay'.",
 )
-@click.option("--full", is_flag=True, help="Also what the cluster would fill in by itself.")
+@click.option("--full", is_flag=True, help="Include values that equal the cluster's defaults.")
 @cluster_options
 @pass_settings
 def export(settings: Settings, /, *, names: Sequence[str], filter_: str, full: bool) -> None:
-    """Write stored jobs as documents that tocsin job apply reads, to stdout.
+    """Print jobs as YAML documents for `tocsin job apply`.
 
-    NAMESPACE/ stands for all jobs of a namespace; without names, all jobs are written. Applied to
-    the same cluster they change nothing. Where a cluster may have other defaults, use --full.
-    With -o json they are one array, for other programs.
+    NAMESPACE/ selects a whole namespace. Without names, all jobs are exported. Applying the output
+    to the same cluster changes nothing. Use --full if the target cluster may have different
+    defaults. With -o json, the output is one array.
 
     \b
     Examples:
@@ -236,7 +236,9 @@ def _named(client: Client, names: Sequence[str], filter_: str) -> list[Job]:
             if not jobs and not filter_:
                 check_namespace(client, namespace)
         elif filter_:
-            raise click.UsageError("--filter chooses among the jobs of a namespace, or among all")
+            raise click.UsageError(
+                "--filter cannot be used with a job name; give NAMESPACE/ or no name"
+            )
         else:
             jobs = [client.get_job(name)]
         found.update((job.name, job) for job in jobs)
@@ -474,7 +476,7 @@ def _note_past(new: Iterable[Document]) -> None:
     ]
     if names:
         shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
-        _output.note(f"new jobs with a time that is past run at once: {shown}")
+        _output.note(f"new jobs scheduled in the past run immediately: {shown}")
 
 
 def _shown_result(result: JobResult, dry_run: bool) -> str:

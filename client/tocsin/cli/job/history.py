@@ -36,22 +36,22 @@ FAULT_EXIT_CODE = 4
 _JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # of a namespace; a run may be named so as well
 
 
-@click.command(short_help="Check that nothing was lost or doubled.")
+@click.command(short_help="Check for lost or duplicated occurrences.")
 @click.argument("name", required=False, default="", shell_complete=_complete.jobs)
 @click.option(
     "--from",
     "from_time",
     type=BOUND,
     metavar="TIME",
-    help="Times after this one; a date means its midnight in UTC.  "
-    "[default: as far back as can be recomputed]",
+    help="Audit occurrences after this time; a date means midnight UTC.  [default: as far "
+    "back as can be recomputed]",
 )
 @click.option(
     "--to",
     "to_time",
     type=BOUND,
     metavar="TIME",
-    help="Up to here, inclusive.  [default: the last decided one]",
+    help="End of the range, inclusive.  [default: the last processed occurrence]",
 )
 @stale_option
 @global_options
@@ -67,11 +67,11 @@ def audit(
     to_time: datetime | None,
     stale: bool,
 ) -> None:
-    """Recompute schedules and compare them with the ledger: exactly one outcome for each time.
+    """Recompute schedules and check that the ledger has exactly one outcome per occurrence.
 
-    NAME is a job, or a namespace written with a slash at its end; without it every job is audited.
-    It is an error if there is no such job. Each version of a job is asked
-    for the times that it governed. Exits with 4 if anything is missing, doubled or too much.
+    NAME is an existing job, or a namespace with a trailing slash. Without it, all jobs are audited.
+    Each occurrence is checked against the job version in effect at the time. Exits with 4 if an
+    outcome is missing, duplicated or unexpected.
 
     \b
     Examples:
@@ -106,10 +106,10 @@ def audit(
     faults = sum(item.fault_count for item in audits)
     if not faults:
         return
-    if settings.output == "table":
+    if settings.output in ("table", "wide"):
         for item in audits:
             _print_faults(item)
-    _output.note(f"{faults} faults: the ledger is not what the schedules say")
+    _output.note(f"{faults} faults: the ledger does not match the schedules")
     ctx.exit(FAULT_EXIT_CODE)
 
 
@@ -127,20 +127,19 @@ def _fault_words(fault: AuditFault) -> str:
     return f"{fault.kind} {span}: {fault.message}"
 
 
-@click.command(short_help="Tell why a job ran at a time, or did not.")
+@click.command(short_help="Explain why a job did or did not run.")
 @click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs)
 @click.argument("time", type=INSTANT, required=False)
 @stale_option
 @global_options
 @pass_settings
 def explain(settings: Settings, /, *, name: str, time: datetime | None, stale: bool) -> None:
-    """Tell why a job ran at TIME, or did not, by log index; or what became of a RUN.
+    """Explain why JOB did or did not run at TIME, or what happened to RUN.
 
-    Without a TIME, the last occurrence of the job that was decided is told of.
-
-    TIME is an instant such as 2026-11-29T02:30:00Z, or, without an offset, a time on the clock of
-    the job's cron schedule. Shows which version governed it, what a clock change did to it, what
-    was decided, who held its run under which token, which reports were refused, and who led.
+    TIME defaults to the last processed occurrence. It is an instant such as 2026-11-29T02:30:00Z
+    or, without an offset, a local time in the zone of the job's cron schedule. The output shows, by
+    log index, the job version, any DST adjustment, the outcome, each lease and its token, rejected
+    reports, and the leader.
 
     \b
     Examples:
@@ -159,11 +158,11 @@ def explain(settings: Settings, /, *, name: str, time: datetime | None, stale: b
                 ranges = client.list_occurrences(name, stale_ok=stale)
                 if not ranges:
                     raise click.UsageError(
-                        f"nothing is decided yet for {name}: name a TIME or a RUN"
+                        f"no occurrences recorded yet for {name}: give a TIME or a RUN"
                     )
                 time = ranges[-1].to_time
             found = client.explain(name, time, stale_ok=stale)
-    if settings.output == "table":
+    if settings.output in ("table", "wide"):
         for number, story in enumerate(found):
             if number:
                 click.echo()
@@ -193,7 +192,7 @@ def _run_named(client: Client, name: str, *, stale: bool) -> Run | None:
 def _story_of(run: Run) -> Explanation:
     """The chain of a run that no schedule made; a grant's token is its log index."""
     cause = f"after run {run.upstream}" if run.upstream else f"by {run.cause.lower()}"
-    steps = [_step("run", f"run {run.name} was made {cause}", time=run.create_time)]
+    steps = [_step("run", f"run {run.name} was created {cause}", time=run.create_time)]
     for attempt in run.attempts:
         token = attempt.fencing_token
         text = f"granted to worker {attempt.worker_id} as attempt {attempt.number}"
@@ -204,7 +203,7 @@ def _story_of(run: Run) -> Explanation:
                 text += f", {str(attempt.error).partition(chr(10))[0][:200]}"
             steps.append(_step("attempt", text, time=attempt.end_time, token=token))
     if run.refused_report_count:
-        text = f"reports refused because their lease was over: {run.refused_report_count}"
+        text = f"reports refused because their lease had ended: {run.refused_report_count}"
         steps.append(_step("refused", text))
     why = f": {run.state_reason}" if run.state_reason else ""
     if run.state.is_final:
@@ -223,7 +222,7 @@ def _step(
 
 
 def _print_story(story: Explanation) -> None:
-    outcome = story.outcome if story.outcome != "UNKNOWN" else "nothing decided"
+    outcome = story.outcome if story.outcome != "UNKNOWN" else "no outcome recorded"
     if not story.is_nominal:
         outcome = f"run {story.run}" if story.run else "no nominal time"
     click.echo(_output.safe(f"{shown_instant(story.time)}: {outcome}"))

@@ -37,7 +37,7 @@ from tocsin.types import (
     "--after",
     type=INSTANT,
     metavar="TIME",
-    help="Times after this one; a date means its midnight.  [default: now]",
+    help="Show occurrences after this time; a date means midnight.  [default: now]",
 )
 @click.option(
     "-n",
@@ -45,7 +45,7 @@ from tocsin.types import (
     type=Whole(1, 1000),
     default=5,
     show_default=True,
-    help="How many times.",
+    help="Number of occurrences to show.",
 )
 @global_options
 @pass_settings
@@ -53,10 +53,10 @@ from tocsin.types import (
 def preview(
     settings: Settings, /, *, name: str | None, after: datetime | None, count: int, **options: Any
 ) -> None:
-    """Show the next times of the stored job NAME, or of schedules to try. Stores nothing.
+    """Show the next occurrences of the job NAME, or of a schedule given as options.
 
-    Asks the cluster, so that what you see is what will happen: with its own rules for cron and for
-    clock changes, and its own version of the time zone database.
+    The cluster computes the preview with its own cron rules, DST rules and time zone database.
+    Nothing is stored.
 
     \b
     Examples:
@@ -74,7 +74,9 @@ def preview(
     if bool(name) == bool(schedules):
         raise click.UsageError("name a job, or give a schedule: --cron, --every or --at")
     if name and given["exclude"]:
-        raise click.UsageError("--exclude needs a schedule to try; a stored job has its own")
+        raise click.UsageError(
+            "--exclude cannot be used with a job name; a stored job has its own calendars"
+        )
     calendars = attributes_of(EXCLUSION_FIELDS, given)
     with settings.client() as client:
         found = client.preview(name or schedules, after=after, count=count, **calendars)
@@ -104,6 +106,6 @@ def _print_preview(preview: Preview) -> None:
             [[column.cell(fire) for column in columns] for fire in preview.fires],
         )
     else:
-        _output.note("no further times")
+        _output.note("no further occurrences")
     for warning in preview.warnings:
         _output.note(f"warning: {warning}")

@@ -43,14 +43,15 @@ WATCH_EVERY_S = 2.0
     "filter_",
     default="",
     metavar="TERMS",
-    help="Such as 'label.team=pay paused=true alert=true dead_letters=true'; all must hold.",
+    help="Only jobs that match all terms, such as 'label.team=pay paused=true alert=true "
+    "dead_letters=true'.",
 )
-@click.option("--watch", is_flag=True, help="Show them again every two seconds, until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
 @stale_option
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:
-    """List jobs by name, of one NAMESPACE (billing/, or without the slash) or of all.
+    """List the jobs in NAMESPACE (billing or billing/), or in all namespaces, sorted by name.
 
     \b
     Examples:
@@ -102,10 +103,10 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
 @global_options
 @pass_settings
 def get(settings: Settings, /, *, name: str, stale: bool) -> None:
-    """Show one job: its definition and where it stands.
+    """Show a job's definition and current state.
 
-    With -o json or yaml, a payload that is text is shown as it is, another one as payloadBase64.
-    tocsin job export writes what tocsin job apply reads.
+    With -o json or yaml, a text payload is printed unchanged and a binary one as payloadBase64. To
+    get a file for `tocsin job apply`, use `tocsin job export`.
 
     \b
     Examples:
@@ -128,12 +129,12 @@ def _print_job(job: Job) -> None:
             *[("after", shown_after(after)) for after in job.after],
             *_notify_fields(job),
             ("next", shown_next(job)),
-            ("decided to", shown_instant(job.mark_time)),
+            ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
             ("active runs", str(job.active_run_count)),
-            *([("waits", job.waits_for)] if job.waits_for else []),
+            *([("wait reason", job.waits_for)] if job.waits_for else []),
             *(
-                [("dead letters", f"{job.dead_letter_count} failed for good")]
+                [("dead letters", f"{job.dead_letter_count} failed permanently")]
                 if job.dead_letter_count
                 else []
             ),
@@ -167,7 +168,7 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
     if job.notify is None:
         return []
     events = ", ".join(kind.lower() for kind in job.notify.events)
-    fields = [("told of", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
+    fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
     if job.dropped_event_count:
         last = shown_instant(job.last_dropped_event_time)
         fields.append(("dropped", f"{job.dropped_event_count} events, the last {last}"))
@@ -232,21 +233,21 @@ def _shown_payload(job: Job) -> str:
         return f"{len(job.payload)} bytes of {job.content_type}"
 
 
-@click.command(short_help="Show what became of a job's times.")
+@click.command(short_help="Show the outcome of each occurrence.")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
     "--from",
     "from_time",
     type=BOUND,
     metavar="TIME",
-    help="From here on; a date means its midnight in UTC.  [default: as far back as is known]",
+    help="Start of the range; a date means midnight UTC.  [default: the oldest record]",
 )
 @click.option(
     "--to",
     "to_time",
     type=BOUND,
     metavar="TIME",
-    help="Up to here, inclusive.  [default: the last decided one]",
+    help="End of the range, inclusive.  [default: the last processed occurrence]",
 )
 @stale_option
 @global_options
@@ -260,9 +261,9 @@ def occurrences(
     to_time: datetime | None,
     stale: bool,
 ) -> None:
-    """Show the ledger: for each time of a job, whether it ran, was covered, skipped or missed.
+    """Show a job's ledger: whether each occurrence ran or was covered, skipped or missed.
 
-    Neighbouring times that were decided alike are one line. Kept for longer than runs are.
+    Consecutive occurrences with the same outcome share a line. The ledger is kept longer than runs.
 
     \b
     Examples:
@@ -291,7 +292,7 @@ def occurrences(
         ],
         to_json=as_json,
         name=lambda item: shown_instant(item.from_time),
-        empty=f"nothing decided yet for {name}",
+        empty=f"no occurrences recorded yet for {name}",
     )
 
 
