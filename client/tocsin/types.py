@@ -246,7 +246,7 @@ class Event:
 
 @dataclass(frozen=True, kw_only=True)
 class JobAlert:
-    """The job has not succeeded within its time; goes with the next success."""
+    """The job has not succeeded in time, or the leader cannot plan it (`log_index` is 0)."""
 
     raise_time: datetime
     log_index: int
@@ -265,7 +265,8 @@ class Job:
         payload: bytes, given to the handler; `Job.json(...)` makes one of keyword arguments.
         max_runs: the job is finished when this many occurrences ran or were covered; 0: no end.
         must_succeed_within: an alert is raised if no run succeeds for so long; None: never.
-        last_success_time, alert: out, for jobs with `must_succeed_within`.
+        last_success_time: out, for jobs with `must_succeed_within`.
+        alert: out; the job has not succeeded in time, or the leader cannot plan it.
         start_deadline: a run that nobody was given so long after it was due is never started, and
             its occurrence recorded as skipped; None: late rather than never.
         max_concurrent_runs: runs that workers may hold at once; 0: any number. Beside it
@@ -764,7 +765,7 @@ class ClusterStatus:
     """The cluster as one node sees it; `leader_id` is empty while it knows of no leader.
 
     Attributes:
-        alert_count: jobs that have not succeeded in time.
+        alert_count: jobs that have not succeeded in time or cannot be planned.
         dead_letter_count: runs that are kept as FAILED.
         clock_source: where cluster time comes from: continued, majority, trusted or none.
     """

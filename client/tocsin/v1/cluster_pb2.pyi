@@ -182,7 +182,7 @@ class GetStatusResponse(_message.Message):
     rejoining: _builtins.bool
     """The answering node has lost its disk, and has no vote until it has caught up."""
     alert_count: _builtins.int
-    """Jobs that have not succeeded in time, see `Job.must_succeed_within`."""
+    """Jobs that have not succeeded in time or that the leader cannot plan, see `Job.alert`."""
     dead_letter_count: _builtins.int
     """Runs that are kept as FAILED."""
     @_builtins.property

@@ -446,7 +446,9 @@ class Job(_message.Message):
 
     @_builtins.property
     def alert(self) -> Global___JobAlert:
-        """Unset while all is well; goes with the next success, or an edit of `must_succeed_within`. Out."""
+        """Set when the job has not succeeded in time, until a run succeeds or `must_succeed_within` is
+        edited. Also set while the leader cannot plan the job. Out.
+        """
 
     @_builtins.property
     def start_deadline(self) -> _duration_pb2.Duration:
@@ -564,7 +566,7 @@ Global___Notify: _TypeAlias = Notify  # noqa: Y015
 
 @_typing.final
 class JobAlert(_message.Message):
-    """The job has not succeeded in time."""
+    """The job has not succeeded in time, or the leader cannot plan it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -572,7 +574,7 @@ class JobAlert(_message.Message):
     LOG_INDEX_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     log_index: _builtins.int
-    """Log index of the entry that says so."""
+    """Log index of the entry that raised it; 0 for a planning failure, which only the leader knows."""
     message: _builtins.str
     """For people."""
     @_builtins.property
