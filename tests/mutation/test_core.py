@@ -353,10 +353,10 @@ MUTATIONS = (
     ),
     Mutation(
         "limits are checked before the entry and not in it",
-        runs.grant_run,
-        "leases.blocked(state, run, now_ms=state.time_ms)",
-        "leases.blocked(state, run, now_ms=state.time_ms) if run.job not in state.books or not any("
-        "cell.granted_index == state.index for cell in book_of(state, run).shared) else None",
+        lease.blocked,
+        "if not limits.is_limited(",
+        "if any(cell.granted_index == state.index for cell in book.cells) "
+        "or not limits.is_limited(",
     ),
     Mutation(
         "two holders of a limit of one share an entry",

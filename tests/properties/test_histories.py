@@ -77,6 +77,7 @@ def indexes(state: State, *, books: bool = True) -> dict[str, object]:
             for name, book in opened.items()
         },
         "due": jobs,
+        "alerts": state.alerts.raised,
         "waiting": waiting,
         "held": held_in(state),
         "uses": {key: past.uses for key, past in state.versions.items()},
@@ -92,9 +93,8 @@ def indexes(state: State, *, books: bool = True) -> dict[str, object]:
                 "wide_active",
                 "failed",
                 "failed_count",
-                "alerted",
-                "_strays",
-                "_calendar_uses",
+                "strays",
+                "calendar_uses",
             )
         },
     }
