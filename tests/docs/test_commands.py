@@ -16,7 +16,8 @@ import pytest
 
 from tests.docs.pages import ROOT, WRITTEN, block, commands
 from tests.docs.reader import Reader, query, run, until, wait_until_healthy
-from tocsin_node.verify.scratch import Scratch, free_ports
+from tocsin_node.ports import free_ports
+from tocsin_node.verify.scratch import Scratch
 
 FOLLOWED = set()
 

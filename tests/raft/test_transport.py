@@ -19,6 +19,7 @@ import pytest
 
 from tocsin_node import certs
 from tocsin_node.certs import NodeName, TlsFiles
+from tocsin_node.ports import free_ports
 from tocsin_node.raft import _frames
 from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
@@ -407,7 +408,7 @@ async def test_a_second_process_with_the_same_id_is_refused(new_end, caplog):
     two = new_end("n2")
     await new_end.until(lambda: one.linked("n2"))
     host, _, _ = one.address.rpartition(":")
-    elsewhere = {"n1": one.address, "n2": f"{host}:{_free_port()}"}
+    elsewhere = {"n1": one.address, "n2": f"{host}:{free_ports(1)[0]}"}
     new_end("n2", peers=elsewhere, incarnation=Incarnation("folder-n2", 2, "copy"))
     await new_end.until(lambda: one.refused(Refusal.SECOND_NODE))
     assert "'n2' is linked from 127.0.0.1:" in lines(caplog, Refusal.SECOND_NODE)[0]
@@ -463,12 +464,6 @@ async def test_a_folder_remembers_itself_and_its_peers(tmp_path):
     (tmp_path / "d" / "peers.json").write_text("[]")
     with pytest.raises(WrongDataDir, match=r"peers\.json"):
         DataDir.claim(tmp_path / "d", cluster_id="c1", node_id="n1")
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 # Floods.
