@@ -188,3 +188,9 @@ def test_an_unknown_zone_is_wrong_usage(
     assert result.exit_code == 2
     assert "unknown time zone" in result.stderr
     assert client.calls == []
+
+
+def test_wide_output_prints_the_plan(tocsin: Tocsin, tab: Path) -> None:
+    shown = tocsin("crontab", "import", str(tab), "--tz", "UTC", "-o", "wide").stdout
+    assert "/opt/report.sh" in shown
+    assert shown.splitlines()[-1] == "2 created"

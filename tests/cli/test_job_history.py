@@ -60,6 +60,7 @@ def test_an_audit_with_a_fault_says_where_and_exits_with_4(
     )
     client.audits = [make_audit(fault)]
     result = tocsin("job", "audit")
+    assert tocsin("job", "audit", "-o", "wide").stdout == result.stdout
     assert result.exit_code == 4
     assert "HOLE 2026-11-29 12:00:00Z: 1 has no outcome" in result.stdout
     shown = tocsin("job", "audit", "-o", "json")
@@ -82,6 +83,7 @@ def test_an_explanation_shows_the_chain(tocsin: Tocsin, client: FakeClient) -> N
         )
     ]
     shown = tocsin("job", "explain", "hello", "2026-11-29T02:30").stdout
+    assert tocsin("job", "explain", "hello", "2026-11-29T02:30", "-o", "wide").stdout == shown
     assert "granted to worker w1 [token 42]" in shown
     assert "2026-11-29 12:00:00Z: RUN" in shown
     ((_, time), _) = client.asked("explain")[0]

@@ -18,10 +18,6 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-# grpc writes notes of its own to standard error whenever a node leaves; failures reach the caller
-# as exceptions anyway. It reads this when it is imported, and whoever wants the notes sets it.
-os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-
 import grpc
 from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2
