@@ -20,13 +20,15 @@ import sqlalchemy as sa
 from click.testing import CliRunner
 
 import tocsin
-from tests.docs.pages import block
+from tests.docs.pages import ROOT, block
 from tests.support.cli import FakeClient
+from tests.support.machine import NAME, Machine
 from tocsin import Client, Context, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.fencing import fenced, require_row
 from tocsin.types import TzdataMember, TzdataMove, TzdataPlan, TzdataStatus
+from tocsin_node.core.model import Misfire, Overlap
 from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 60.0
@@ -239,3 +241,18 @@ def test_systemd_unit(tmp_path: Path) -> None:
     scratch.config.write_text("nodes: 3")
     wrong = subprocess.run(words, capture_output=True, check=False).returncode
     assert str(wrong) in unit["RestartPreventExitStatus"].split()
+
+
+def test_outage_table() -> None:
+    text = (ROOT / "docs/guide/schedules.md").read_text().replace(" (default)", "")
+    rows = re.findall(r"(?m)^\| `(\w+)` \| `(\w+)` \| (.+) \| (?:`(\w+)` )?\|$", text)
+    assert len(rows) == 4
+    for misfire, overlap, runs, others in rows:
+        m = Machine()
+        midnight_ms = m.now_ms
+        m.create(every_s=3600, misfire=Misfire[misfire.upper()], overlap=Overlap[overlap.upper()])
+        m.due(3 * 3600 + 1800)
+        hours = [(run.nominal_time_ms - midnight_ms) // 3_600_000 for run in m.runs()]
+        assert (", ".join(f"{hour:02}:00" for hour in hours) or "none") == runs
+        outcomes = {each.outcome.name for each in m.state.ledger[NAME].ranges}
+        assert outcomes - {"RUN"} == set(others.split())
