@@ -33,6 +33,8 @@ NOTICED_BY = {
     Bug.EFFECT_TWICE: "one_effect",
     Bug.STALE_READ: "reads_see_writes",
     Bug.LOG_REWOUND: "log_goes_on",
+    Bug.REPLICA_DIVERGED: "replicas_agree",
+    Bug.REPLICA_STUCK: "replicas_agree",
     Bug.OVERLAP: "limits_hold",
     Bug.OVER_LIMIT: "limits_hold",
     Bug.SKIPPED_SILENTLY: "outcomes_as_configured",
@@ -79,8 +81,8 @@ def test_an_occurrence_that_was_to_have_a_run_and_has_none_is_noticed() -> None:
     wanted = [job.until_ms + 1000]
     strict = replace(history, jobs=[replace(job, expect=wanted)])
     said = [broken.what for broken in judge(strict).broken]
-    assert any("was to have a run of its own" in what for what in said)
-    assert any("was to have none" in what for what in said)
+    assert any("should have its own run" in what for what in said)
+    assert any("should have none" in what for what in said)
 
 
 def _op(
@@ -118,7 +120,7 @@ def test_a_long_history_with_lost_answers_is_decided() -> None:
 def test_what_cannot_be_decided_is_not_let_through(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linear, "STEPS_MAX", 10)
     said = [str(broken) for broken in judge(Toy(1).play()).broken]
-    assert any("too many at once" in what for what in said)
+    assert any("too many concurrent operations" in what for what in said)
 
 
 def test_a_deleted_job_is_not_read() -> None:

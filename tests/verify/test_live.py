@@ -72,7 +72,7 @@ def test_a_live_drill_judges_and_leaves_the_cluster_as_it_was(
     found = json.loads(told.stdout.splitlines()[-1])
     assert found["ok"] is True
     assert found["occurrences"] >= 45
-    assert "freezes its own canary-" in told.stderr
+    assert "freezing test worker canary-" in told.stderr
     assert "removed everything in canary" in told.stderr
     assert "<svg" in page.read_text()
     [drill] = json.loads(figures.read_text())["drills"]
@@ -145,4 +145,4 @@ def test_nobody_at_the_address_is_said() -> None:
         check=False,
     )
     assert told.returncode == 1
-    assert "could not be held" in told.stderr
+    assert "could not run" in told.stderr

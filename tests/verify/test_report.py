@@ -45,8 +45,8 @@ def test_the_tables_fit_eighty_columns_whatever_the_scenario() -> None:
     written = io.StringIO()
     runner.show(drills, Console(file=written, width=80))
     lines = written.getvalue().splitlines()
-    assert max(len(line) for line in lines if not line.startswith("holds")) <= 80
-    assert len([line for line in lines if line.startswith("holds")]) == len(RULES)
+    assert max(len(line) for line in lines if not line.startswith("passed")) <= 80
+    assert len([line for line in lines if line.startswith("passed")]) == len(RULES)
     for name in SCENARIOS:
         [row] = [line.split() for line in lines if line.split()[:1] == [name]]
         assert row[1:3] == ["3", "240"]
@@ -59,7 +59,7 @@ def test_a_broken_rule_is_told_and_counted() -> None:
     verdict.counted.update(held.verdict.counted)
     broken = replace(held, verdict=verdict)
     rows = report.rule_table([broken])[1:]
-    assert [what for told, what in rows if told != "holds"] == [
+    assert [what for told, what in rows if told != "passed"] == [
         report.PROMISES["one_outcome"],
         SCENARIOS["brief"].summary,
     ]

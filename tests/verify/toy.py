@@ -32,6 +32,8 @@ from tocsin_node.verify.history import (
     JobFacts,
     Operation,
     Overlap,
+    Replicas,
+    ReplicaState,
     Report,
     Write,
 )
@@ -58,6 +60,8 @@ class Bug(enum.Enum):
     EFFECT_TWICE = "the idempotency key changes between attempts"
     STALE_READ = "a read misses an acknowledged write"
     LOG_REWOUND = "an acknowledged write is lost, and its place in the log is used again"
+    REPLICA_DIVERGED = "a follower has another state at the leader's index"
+    REPLICA_STUCK = "a follower never catches up"
     OVERLAP = "two runs of an exclusive job run at once"
     OVER_LIMIT = "more runs than allowed run at once"
     REPORT_APPLIED_TWICE = "the same report changes something twice"
@@ -118,7 +122,14 @@ class Toy:
             jobs=jobs,
             runs=[_run(record) for record in self.records],
             stored=stored,
+            replicas=self._replicas(),
         )
+
+    def _replicas(self) -> Replicas:
+        leader = ReplicaState("n1", 900, "same")
+        index = 899 if self.bug is Bug.REPLICA_STUCK else 900
+        digest = "other" if self.bug is Bug.REPLICA_DIVERGED else "same"
+        return Replicas(900, leader, [leader, ReplicaState("n2", index, digest)])
 
     def _reports(self) -> list[Report]:
         """A rude worker sends every report twice, and then the first attempt's once more."""

@@ -129,7 +129,7 @@ class Story:
 
     async def _picture(self) -> Table:
         states = Counter([run.state.value async for run in self.client.list_runs(stale_ok=True)])
-        table = Table("node", "process", "role", "term", "applied", title="Tocsin, on this machine")
+        table = Table("node", "process", "role", "term", "applied", title="Local Tocsin cluster")
         for node_id in self.scratch.node_ids:
             status = await self.status_of(node_id)
             pid = str(self.scratch.processes[node_id].pid)
@@ -149,7 +149,7 @@ class Story:
         for node_id in self.scratch.node_ids:
             self.say(f"started node {node_id}, process {self.scratch.start_node(node_id)}")
         leader = await self.wait_for_leader()
-        self.say(f"[green]{leader} leads[/green]")
+        self.say(f"[green]{leader} is the leader[/green]")
         for worker in WORKERS:
             pid = self.scratch.start_worker(worker, slots=SLOTS)
             self.say(f"started {worker}, process {pid}, {SLOTS} slots")
@@ -193,7 +193,7 @@ class Story:
         )
         output, _ = await process.communicate()
         if process.returncode != 0:
-            raise DemoFailed(f"the crontab was not imported:\n{output.decode()}")
+            raise DemoFailed(f"the crontab import failed:\n{output.decode()}")
         count = 0
         async for job in self.client.list_jobs():
             count += 1
@@ -221,10 +221,8 @@ class Story:
             name = f"default/{job.name}"
             overlap = Overlap.ALLOW if job.overlap_policy is allow else Overlap.QUEUE_ONE
             self.submitted.append(Submitted(name, schedules, _ms(first) - 1, overlap))
-        self.say(
-            "created tick (every second), tock (every other), slow (every second, takes 2.5 s,"
-        )
-        self.say("so one waits and covers the rest), and one-off jobs")
+        self.say("created one-off jobs, tick (every 1 s), tock (every 2 s) and slow (every 1 s)")
+        self.say("slow takes 2.5 s, so its overlapping occurrences are coalesced into one run")
         return begin
 
     def job(
@@ -250,19 +248,19 @@ class Story:
         self.down = leader
         self.say(f"[red]killed the leader {leader} (SIGKILL)[/red]")
         successor = await self.wait_for_leader()
-        self.say(f"[green]{successor} leads[/green]")
+        self.say(f"[green]{successor} is the new leader[/green]")
 
     async def restart(self) -> None:
         assert self.down is not None, "nothing was killed"
         node_id = self.down
-        self.say(f"started {node_id} again, process {self.scratch.start_node(node_id)}")
+        self.say(f"restarted {node_id}, process {self.scratch.start_node(node_id)}")
 
         async def caught_up() -> bool:
             status = await self.status_of(node_id)
             return status is not None and bool(status.leader_id)
 
-        await self.until(f"{node_id} follows", caught_up)
-        self.say(f"{node_id} follows")
+        await self.until(f"{node_id} is a follower", caught_up)
+        self.say(f"{node_id} is a follower")
         assert self.killed_time_s is not None, "somebody was killed"
         killed_ms = round(self.killed_time_s * 1000) - self.utc_offset_ms
         self.faults.append(Fault("leader killed", node_id, killed_ms, boottime_ms()))
@@ -279,7 +277,7 @@ class Story:
             ]
             return bool(found)
 
-        await self.until("slow runs somewhere", somebody_runs_it)
+        await self.until("a worker starts the job slow", somebody_runs_it)
         run, worker = found[0], found[0].attempts[-1].worker_id
         start_ms = boottime_ms()
         self.scratch.signal(worker, signal.SIGSTOP)
@@ -291,14 +289,17 @@ class Story:
             return now.attempt_count > 1 or now.state.is_final
 
         try:
-            await self.until("its lease has expired", lease_is_over, FREEZE_PATIENCE_S)
-            self.say("its lease expired; the other worker has the run, under a newer token")
+            await self.until(
+                "the frozen worker's lease has expired", lease_is_over, FREEZE_PATIENCE_S
+            )
+            self.say("its lease expired; the other worker got the run with a newer fencing token")
         finally:
             self.scratch.signal(worker, signal.SIGCONT)
             self.faults.append(Fault("worker frozen", worker, start_ms, boottime_ms()))
         self.say(
-            f"let {worker} go on: what it reports now comes too late. Its shell had begun, so"
-            " that run has one duplicate effect: a run is started at least once, and completed once"
+            f"resumed {worker}: its report is stale and will be rejected. Its command had already"
+            " started, so the run has one duplicate effect: a run starts at least once and"
+            " completes once"
         )
 
     async def end(self) -> list[JobFacts]:
@@ -307,7 +308,7 @@ class Story:
         for each in self.submitted:
             paused = await self.client.pause_job(each.name, "the demo is over")
             facts.append((each, _ms(paused.mark_time)))
-        self.say("paused all jobs; waiting for what is under way")
+        self.say("paused all jobs; waiting for active runs to finish")
 
         async def all_ended() -> bool:
             return all([run.state.is_final async for run in self.client.list_runs()])
@@ -377,7 +378,7 @@ class Story:
             expected_dead = {self.down} if self.down else set()
             for name, code in self.scratch.dead().items():
                 if name not in expected_dead:
-                    raise DemoFailed(f"{name} ended with code {code}:\n{self.scratch.tail(name)}")
+                    raise DemoFailed(f"{name} exited with code {code}:\n{self.scratch.tail(name)}")
             with suppress(ApiError):
                 if await condition():  # type: ignore[misc]
                     return
@@ -385,7 +386,7 @@ class Story:
                 logs = "\n".join(
                     f"-- {name}\n{self.scratch.tail(name, 5)}" for name in self.scratch.processes
                 )
-                raise DemoFailed(f"waited {patience_s:g} s until {what}\n{logs}")
+                raise DemoFailed(f"timed out after {patience_s:g} s waiting until {what}\n{logs}")
             await asyncio.sleep(0.1)
 
     async def avoid_the_minute(self) -> None:
@@ -423,9 +424,9 @@ def main(argv: Sequence[str]) -> int:
     for fault in verdict.faults[:20]:
         console.print(f"[red]audit:[/red] {fault}")
     console.print(
-        "the audit holds: the schedule, the ledger and what ran agree"
+        "audit passed: the schedules, the ledger and the executed commands agree"
         if ok
-        else f"the audit does not hold; logs are kept in {folder}"
+        else f"audit failed; logs are kept in {folder}"
     )
     counts = {key: value for key, value in vars(verdict).items() if key != "faults"}
     print(json.dumps({**counts, **story, "ok": ok}), flush=True)

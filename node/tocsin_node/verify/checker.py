@@ -75,7 +75,7 @@ def nominal_times(job: JobFacts) -> list[int]:
 
 
 def acknowledged_is_kept(history: History) -> Iterator[str]:
-    """No job and no trigger that was acknowledged is missing in the end."""
+    """No acknowledged job or trigger is lost."""
     runs = {run.name: run for run in history.runs}
     by_job: dict[str, list[Operation]] = defaultdict(list)
     for op in history.operations:
@@ -84,18 +84,18 @@ def acknowledged_is_kept(history: History) -> Iterator[str]:
         made = [op for op in ops if op.verb in ("create", "apply") and op.answer is Answer.OK]
         ended = [op for op in ops if op.verb == "delete" and op.answer is not Answer.REFUSED]
         if made and not ended and job not in history.stored:
-            yield f"{job} was acknowledged, and is gone"
+            yield f"{job} was acknowledged but is missing"
         for op in ops:
             if op.verb == "trigger" and op.answer is Answer.OK and not ended:
                 run = runs.get(f"{job}/manual-{op.value}")
                 if run is None:
-                    yield f"{job}: the trigger {op.value} was acknowledged, and has no run"
+                    yield f"{job}: trigger {op.value} was acknowledged but has no run"
                 elif not run.state.is_final:
-                    yield f"{run.name} was acknowledged, and is still {run.state}"
+                    yield f"{run.name} was acknowledged but is still {run.state}"
 
 
 def each_request_once(history: History) -> Iterator[str]:
-    """No run without something that asked for it: a nominal time, or a request id."""
+    """Every run comes from a scheduled occurrence or a trigger request."""
     asked = {f"{op.job}/manual-{op.value}" for op in history.operations if op.verb == "trigger"}
     named = {
         f"{job.name}/{utc_name(time_ms)}" for job in history.jobs for time_ms in nominal_times(job)
@@ -103,11 +103,11 @@ def each_request_once(history: History) -> Iterator[str]:
     judged = {job.name for job in history.jobs}
     for run in history.runs:
         if run.job in judged and run.name not in asked and run.name not in named:
-            yield f"{run.name} exists, though nobody asked for it and no schedule names it"
+            yield f"{run.name} exists but matches no trigger or schedule"
 
 
 def one_outcome(history: History) -> Iterator[str]:
-    """Every due occurrence has exactly one outcome, and each that is a run has ended."""
+    """Every due occurrence has exactly one outcome, and its run finishes."""
     runs = {run.name: run for run in history.runs}
     for job in history.jobs:
         expected = nominal_times(job)
@@ -118,7 +118,7 @@ def one_outcome(history: History) -> Iterator[str]:
             if len(inside) != kept.count:
                 yield (
                     f"{job.name}: the ledger counts {kept.count} from {utc_name(first)} to"
-                    f" {utc_name(last)}, the schedule names {len(inside)}"
+                    f" {utc_name(last)}, the schedule has {len(inside)}"
                 )
             for time_ms in inside:
                 decided[time_ms] += 1
@@ -141,22 +141,25 @@ def _fault_of(
         return None  # whether that was allowed is for outcomes_as_configured
     run = runs.get(name)
     if run is None:
-        return f"{name} is decided, but there is no such run"
+        return f"{name} is in the ledger, but the run does not exist"
     if not run.state.is_final or (run.state is not RunState.SUCCEEDED and not job.refused_ok):
         return f"{name} is {run.state}: {run.state_reason}"
     if run.covers_from_time is None or run.covers_to_time is None:
-        return f"{name} covers nothing"
+        return f"{name} covers no occurrence"
     if not _ms(run.covers_from_time) <= time_ms <= _ms(run.covers_to_time):
         return f"{name} does not cover {utc_name(time_ms)}"
     return None
 
 
 def outcomes_as_configured(history: History) -> Iterator[str]:
-    """What was skipped, missed or covered is what the job's policies say, and nothing else."""
+    """Occurrences are skipped, missed or coalesced only as configured."""
     for job in history.jobs:
         for kept in job.ledger:
             if kept.outcome is OccurrenceOutcome.MISSED and job.misfire is Misfire.LATEST:
-                yield f"{job.name}: {kept.count} MISSED from {kept.from_time}, though `latest`"
+                yield (
+                    f"{job.name}: {kept.count} MISSED from {kept.from_time} despite misfire policy"
+                    " `latest`"
+                )
             if kept.outcome is OccurrenceOutcome.SKIPPED and job.overlap is not Overlap.SKIP:
                 yield f"{job.name}: {kept.count} SKIPPED ({kept.reason}) from {kept.from_time}"
         if job.expect is None:
@@ -167,13 +170,13 @@ def outcomes_as_configured(history: History) -> Iterator[str]:
             if run.job == job.name and run.nominal_time is not None
         }
         for time_ms in sorted(set(job.expect) - have):
-            yield f"{job.name}: {utc_name(time_ms)} was to have a run of its own, and has none"
+            yield f"{job.name}: {utc_name(time_ms)} should have its own run but has none"
         for time_ms in sorted(have - set(job.expect)):
-            yield f"{job.name}: {utc_name(time_ms)} has a run, and was to have none"
+            yield f"{job.name}: {utc_name(time_ms)} has a run but should have none"
 
 
 def success_was_executed(history: History) -> Iterator[str]:
-    """A run that succeeded was executed, under its own key, by the attempt that is recorded."""
+    """Every successful run was executed with its recorded token and key."""
     executed: dict[str, set[int]] = defaultdict(set)
     keys: dict[str, set[str]] = defaultdict(set)
     for each in history.executions:
@@ -184,16 +187,16 @@ def success_was_executed(history: History) -> Iterator[str]:
         for attempt in run.attempts:
             done = attempt.outcome is AttemptOutcome.SUCCEEDED
             if done and attempt.fencing_token not in executed[run.name]:
-                yield f"{run.name} is recorded as a success under a token that nobody executed"
+                yield f"{run.name} is recorded as succeeded with a token that no worker executed"
         if keys[run.name] - {run.idempotency_key}:
-            yield f"{run.name} was executed under another key than {run.idempotency_key}"
+            yield f"{run.name} was executed with a key other than {run.idempotency_key}"
     for name in sorted(executed.keys() - known):
         if executed[name]:
-            yield f"{name} was executed, and the cluster has no record of it"
+            yield f"{name} was executed, but the cluster has no record of it"
 
 
 def done_in_time(history: History) -> Iterator[str]:
-    """Each run's terminal report is accepted within the bound, counted from the end of faults."""
+    """Every run finishes within the time limit once faults have ended."""
     bound_ms = history.bounds.done_ms
     judged = {job.name for job in history.jobs}
     work_ms = _waits(history)
@@ -213,7 +216,7 @@ def done_in_time(history: History) -> Iterator[str]:
         allowed = bound_ms + work_ms.get(run.job, 0)
         if end_ms > start_ms + allowed:
             late = end_ms - start_ms
-            yield f"{run.name} ended {late} ms after it could, {allowed} ms are allowed"
+            yield f"{run.name} took {late} ms to finish; the limit is {allowed} ms"
 
 
 def _waits(history: History) -> dict[str, int]:
@@ -226,7 +229,7 @@ def _waits(history: History) -> dict[str, int]:
 
 
 def never_early(history: History) -> Iterator[str]:
-    """Nothing is started before its due time, by this machine's own clock."""
+    """No run starts before its due time on this machine's clock."""
     due = {run.name: run.due_time for run in history.runs}
     for each in history.executions:
         due_time = due.get(each.run)
@@ -238,11 +241,11 @@ def never_early(history: History) -> Iterator[str]:
 
 
 def tokens_rise(history: History) -> Iterator[str]:
-    """Tokens rise over the attempts of a run, and over the holders of what excludes each other."""
+    """Fencing tokens increase across attempts and mutually exclusive runs."""
     for run in history.runs:
         tokens = [attempt.fencing_token for attempt in run.attempts]
         if tokens != sorted(set(tokens)):
-            yield f"{run.name}: tokens did not rise: {tokens}"
+            yield f"{run.name}: tokens did not increase: {tokens}"
     for job in history.jobs:
         if not job.exclusive and job.limit != 1:
             continue
@@ -255,17 +258,17 @@ def tokens_rise(history: History) -> Iterator[str]:
         )
         for (_, older, first), (_, newer, second) in pairwise(holders):
             if newer <= older:
-                yield f"{second} holds {newer} after {first} held {older}"
+                yield f"{second} got token {newer} after {first} got {older}"
     starts: dict[tuple[str, int], list[Execution]] = defaultdict(list)
     for each in history.executions:
         starts[each.run, each.token].append(each)
     for (name, token), found in starts.items():
         if len(found) > 1:
-            yield f"{name} was executed {len(found)} times under the token {token}"
+            yield f"{name} was executed {len(found)} times with token {token}"
 
 
 def stale_is_refused(history: History) -> Iterator[str]:
-    """No report and no write of an older attempt is accepted after a newer one."""
+    """Reports and writes from superseded attempts are rejected."""
     executed: dict[str, list[Execution]] = defaultdict(list)
     for each in history.executions:
         executed[each.run].append(each)
@@ -275,19 +278,25 @@ def stale_is_refused(history: History) -> Iterator[str]:
             yield f"{run.name}: an attempt was granted after the success was accepted"
         newest = max((each.token for each in executed[run.name]), default=0)
         if accepted and newest > accepted[-1].fencing_token:
-            yield f"{run.name} was executed under {newest}, newer than that of the success"
+            yield f"{run.name} was executed with token {newest} after it succeeded"
     granted = {run.name: [a.fencing_token for a in run.attempts] for run in history.runs}
     for report in history.reports:
         newer = [token for token in granted.get(report.run, []) if token > report.token]
         if newer and report.outcome != "FENCED":
-            yield f"{report.run}: a report under {report.token} was {report.outcome}: {newer} came"
+            yield (
+                f"{report.run}: a report with token {report.token} was {report.outcome} despite"
+                f" newer token {newer}"
+            )
     highest: dict[str, int] = {}
     for write in history.writes:
         seen = highest.get(write.resource, 0)
         if write.accepted and write.token < seen:
-            yield f"{write.resource} took {write.token} from {write.run} after {seen}"
+            yield f"{write.resource} accepted token {write.token} from {write.run} after {seen}"
         if not write.accepted and write.token >= seen:
-            yield f"{write.resource} refused {write.token} from {write.run}, having seen {seen}"
+            yield (
+                f"{write.resource} rejected token {write.token} from {write.run} although its"
+                f" highest was {seen}"
+            )
         if write.accepted:
             highest[write.resource] = max(seen, write.token)
 
@@ -298,7 +307,7 @@ def one_completion(history: History) -> Iterator[str]:
     for report in history.reports:
         key = report.run, report.token
         if report.outcome == "APPLIED" and key in applied:
-            yield f"{report.run}: a second report under {report.token} was applied"
+            yield f"{report.run}: a second report with token {report.token} was applied"
         if report.outcome == "APPLIED":
             applied.add(key)
     for run in history.runs:
@@ -306,11 +315,11 @@ def one_completion(history: History) -> Iterator[str]:
         if len(accepted) > 1:
             yield f"{run.name} succeeded {len(accepted)} times"
         if run.state is RunState.SUCCEEDED and not accepted:
-            yield f"{run.name} is SUCCEEDED without an attempt that was"
+            yield f"{run.name} is SUCCEEDED but has no successful attempt"
 
 
 def one_effect(history: History) -> Iterator[str]:
-    """One effect for each idempotency key, and one for each run that succeeded."""
+    """Each idempotency key and each successful run has exactly one effect."""
     count: dict[str, int] = defaultdict(int)
     for effect in history.effects:
         count[effect.key] += 1
@@ -325,7 +334,7 @@ def one_effect(history: History) -> Iterator[str]:
 
 
 def reads_see_writes(history: History) -> Iterator[str]:
-    """Some order of the operations on each job explains every answer."""
+    """Operations on each job are linearizable."""
     by_job: dict[str, list[Operation]] = defaultdict(list)
     for op in history.operations:
         by_job[op.job].append(op)
@@ -339,7 +348,7 @@ def reads_see_writes(history: History) -> Iterator[str]:
 
 
 def log_goes_on(history: History) -> Iterator[str]:
-    """What is written after an acknowledged write stands after it in the log."""
+    """A write that follows an acknowledged write comes after it in the log."""
     written = [
         (op.start_ms, op.end_ms, op.log_index, op)
         for op in history.operations
@@ -356,7 +365,7 @@ def log_goes_on(history: History) -> Iterator[str]:
 
 
 def limits_hold(history: History) -> Iterator[str]:
-    """Never more executions at once than allowed, of those whose reports were accepted."""
+    """Attempts with accepted reports never exceed a concurrency limit."""
     accepted = {
         (run.name, attempt.fencing_token)
         for run in history.runs
@@ -399,6 +408,20 @@ def _crowding(name: str, limit: int, executions: Sequence[Execution]) -> Iterato
             yield f"{name}: {len(running)} at once, {limit} allowed: {', '.join(running)}"
 
 
+def replicas_agree(history: History) -> Iterator[str]:
+    """Every running replica reaches the leader's state (--live: log index)."""
+    if history.replicas is None:
+        return
+    leader, required = history.replicas.leader, history.replicas.required_index
+    for each in history.replicas.states:
+        if each.index is None:
+            yield f"{each.node_id} is running but did not return its state: {each.error}"
+        elif each.index < required:
+            yield f"{each.node_id} is stuck at index {each.index}; the leader is at {leader.index}"
+        elif each.index == leader.index and each.digest != leader.digest:
+            yield f"{each.node_id} differs from leader {leader.node_id} at index {each.index}"
+
+
 RULES: Mapping[str, Callable[[History], Iterator[str]]] = {
     rule.__name__: rule
     for rule in (
@@ -416,6 +439,7 @@ RULES: Mapping[str, Callable[[History], Iterator[str]]] = {
         reads_see_writes,
         log_goes_on,
         limits_hold,
+        replicas_agree,
     )
 }
 

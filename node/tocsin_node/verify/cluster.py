@@ -180,7 +180,9 @@ class Cluster(Scratch):
                     await asyncio.sleep(LOOK_EVERY_S)
         except TimeoutError:
             logs = "\n".join(f"-- {name}\n{self.tail(name, 5)}" for name in self.processes)
-            raise DrillFailed(f"not within {patience_s:g} s: {what}\n{logs}") from None
+            raise DrillFailed(
+                f"timed out after {patience_s:g} s waiting until {what}\n{logs}"
+            ) from None
 
     @staticmethod
     async def _holds(condition: Callable[[], Awaitable[bool]]) -> bool:
@@ -207,7 +209,7 @@ class Cluster(Scratch):
         await asyncio.sleep(down_s)
         for node_id in node_ids:
             self.start_node(node_id)
-        await self.until("the nodes follow again", lambda: self._follow(node_ids))
+        await self.until("the restarted nodes have a leader", lambda: self._follow(node_ids))
         self.mended(kind, ",".join(node_ids), start_ms)
 
     async def stop_node(self, node_id: str) -> None:
@@ -217,9 +219,9 @@ class Cluster(Scratch):
         process.terminate()
         code = await asyncio.to_thread(process.wait, PATIENCE_S)
         if code != 0:
-            raise DrillFailed(f"{node_id} stopped with code {code}:\n{self.tail(node_id)}")
+            raise DrillFailed(f"{node_id} exited with code {code}:\n{self.tail(node_id)}")
         self.start_node(node_id)
-        await self.until("the node follows again", lambda: self._follow([node_id]))
+        await self.until("the restarted node has a leader", lambda: self._follow([node_id]))
         self.mended("restart", node_id, start_ms)
 
     async def freeze(
@@ -237,7 +239,7 @@ class Cluster(Scratch):
         self.signal(name, signal.SIGSTOP)
         await asyncio.sleep(for_s)
         if until is not None:
-            await self.until(f"what {name} is frozen for", until)
+            await self.until(f"freezing {name} has taken effect", until)
         self.signal(name, signal.SIGCONT)
         self.mended(kind, name, start_ms)
 
@@ -257,7 +259,7 @@ class Cluster(Scratch):
         async def decided() -> bool:
             return process.poll() is not None or await self._follow([node_id])
 
-        await self.until(f"{node_id} follows or ends", decided)
+        await self.until(f"{node_id} has a leader or exits", decided)
         return process.poll() is not None
 
     async def _follow(self, node_ids: Sequence[str]) -> bool:

@@ -1,6 +1,6 @@
 """One drill: a cluster, its jobs, its load and its faults; then the history, and the verdict.
 
-Owns the order of events. What hurts, and when, is in scenarios.py; what counts, in judge.py.
+Owns the order of events. What hurts, and when, is in scenarios.py; what counts, in checker.py.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from tocsin_node.core.model import Schedule, ScheduleKind
 from tocsin_node.verify.checker import Broken, Verdict, judge
 from tocsin_node.verify.cluster import Cluster
 from tocsin_node.verify.figures import Figures, figures
-from tocsin_node.verify.history import Bounds, History, JobFacts, Misfire, Overlap, Report
+from tocsin_node.verify.history import Bounds, History, JobFacts, Misfire, Overlap, Replicas, Report
 from tocsin_node.verify.load import Load
+from tocsin_node.verify.replicas import final_states, read_digest
 from tocsin_node.verify.target import Target, boottime_ms
 from tocsin_node.verify.worker import HANDLER
 
@@ -152,12 +153,12 @@ class Drill:
         """Waits until all nodes follow one leader and every worker has a session again."""
         await self.cluster.leader()
         have_sessions = partial(self.cluster.have_sessions, self.workers)
-        await self.cluster.until("every worker is back", have_sessions)
+        await self.cluster.until("every worker has reconnected", have_sessions)
 
     def expect(self, holds: bool, what: str) -> None:
-        """Notes what a script saw, if it is not what had to come."""
+        """Records the failure message `what` unless the condition holds."""
         if not holds:
-            self.say(f"wrong: {what}")
+            self.say(f"check failed: {what}")
             self.wrong.append(what)
 
     # -- the whole
@@ -285,7 +286,7 @@ class Drill:
         until: dict[str, int] = {}
         for planned in self.scenario.jobs:
             name = self._full_name(planned)
-            paused = await client.pause_job(name, "the drill is over")
+            paused = await client.pause_job(name, "verification finished")
             assert paused.mark_time is not None, "a job has a mark"
             until[name] = round(paused.mark_time.timestamp() * 1000)
 
@@ -304,6 +305,12 @@ class Drill:
             for name, planned in zip(until, self.scenario.jobs, strict=True)
         ]
 
+    async def _replicas(self) -> Replicas:
+        cluster = self.cluster
+        running = [node for node in cluster.node_ids if node not in cluster.dead()]
+        read = partial(read_digest, cluster.client, cluster.folder)
+        return await final_states(read, await cluster.leader(), running)
+
     async def _collect(self, jobs: Sequence[JobFacts]) -> History:
         client = self.cluster.client
         target = Target(self.cluster.target_file)
@@ -321,6 +328,7 @@ class Drill:
                 runs=await self._runs(),
                 stored={job.name: job.uid async for job in client.list_jobs(self.namespace)},
                 offsets=[*self._offsets, (boottime_ms(), _utc_offset_ms())],
+                replicas=await self._replicas(),
             )
         finally:
             target.close()

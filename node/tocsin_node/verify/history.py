@@ -1,7 +1,7 @@
 """What was seen during a drill, from the outside: operations, executions, effects, faults.
 
-Nothing here is the cluster's own account of itself, except for ledgers, runs and stored jobs, which
-are what it says in the end and what the judge holds against the rest. Instants are whole
+Nothing here is the cluster's own account of itself, except for the final ledgers, runs, jobs and
+replica states, which the checker compares with the rest. Instants are whole
 milliseconds of this machine's CLOCK_BOOTTIME, which no step of a wall clock moves and which goes on
 during a suspension; `History.utc_offset_ms` turns them into UTC.
 """
@@ -169,6 +169,25 @@ class Bounds:
 
 
 @dataclass(frozen=True)
+class ReplicaState:
+    """What one node has applied."""
+
+    node_id: str
+    index: int | None  # None: the read failed with `error`
+    digest: str = ""  # of the state at that index; empty if only the index was read
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class Replicas:
+    """The running nodes at the end of a test, after they had time to catch up."""
+
+    required_index: int  # the leader's when the wait began
+    leader: ReplicaState
+    states: Sequence[ReplicaState]
+
+
+@dataclass(frozen=True)
 class History:
     """Everything that is judged."""
 
@@ -186,6 +205,7 @@ class History:
     # The offset as it was read meanwhile, with the instants: this machine's wall clock may be set
     # right at any time, and a cluster follows it.
     offsets: Sequence[tuple[int, int]] = ()
+    replicas: Replicas | None = None  # None: not collected
 
     def latest_utc_ms(self, at_ms: int) -> int:
         """The latest time that the wall clock may have said up to an instant, as it is never early.

@@ -67,7 +67,9 @@ def explain(operations: Sequence[Operation]) -> str | None:
             left &= left - 1
             steps += 1
             if steps > STEPS_MAX:
-                raise SearchTooLong(f"{ops[0].job}: {len(ops)} operations, too many at once")
+                raise SearchTooLong(
+                    f"{ops[0].job}: too many concurrent operations to check ({len(ops)} in total)"
+                )
             if ops[i].start_ms > open_ends:
                 break  # one that is still open had ended before this began; so for all after it
             open_ends = min(open_ends, ends[i])
@@ -78,7 +80,7 @@ def explain(operations: Sequence[Operation]) -> str | None:
                 stack.append((done | 1 << i, after))
     stuck = next(op for i, op in enumerate(ops) if needed >> i & 1 and not furthest >> i & 1)
     return (
-        f"{stuck.verb} by {stuck.client}, begun at {stuck.start_ms}, answered {stuck.value!r}:"
+        f"{stuck.verb} by {stuck.client}, started at {stuck.start_ms}, returned {stuck.value!r}:"
         " no order of the acknowledged writes explains it"
     )
 

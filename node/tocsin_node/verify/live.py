@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 from tocsin import ApiError, AsyncClient, Job, RetryPolicy, Run
@@ -22,8 +23,9 @@ from tocsin._transport.cluster_file import endpoints
 from tocsin.errors import NotFound
 from tocsin_node.verify.cluster import Cluster, DrillFailed
 from tocsin_node.verify.drill import DONE_MS, LEASE_S, RETRY_S, Drill, Held, Planned, Scenario
-from tocsin_node.verify.history import Bounds, Fault, JobFacts, Overlap
+from tocsin_node.verify.history import Bounds, Fault, JobFacts, Overlap, Replicas
 from tocsin_node.verify.load import Load
+from tocsin_node.verify.replicas import final_states, read_index
 from tocsin_node.verify.worker import HANDLER
 
 TELL_EVERY_S = 5.0
@@ -64,7 +66,7 @@ class LiveCluster(Cluster):
             await self.leader()
             # Whatever is in it at the end is deleted, so there must be nothing in it now.
             if [job async for job in self.client.list_jobs(self.queue)]:
-                raise DrillFailed(f"the namespace {self.queue} has jobs: name one that has none")
+                raise DrillFailed(f"the namespace {self.queue} has jobs: choose an empty one")
             await self.start_workers(workers, slots)
             yield
         finally:
@@ -94,7 +96,8 @@ class LiveDrill(Drill):
         self.seconds = seconds
         scenario = Scenario(
             "live",
-            f"canary jobs in {namespace} for {seconds:g} s; own workers are killed and frozen",
+            f"canary jobs run in {namespace} for {seconds:g} s while their workers are killed and"
+            " frozen",
             _script,
             JOBS,
             bounds=Bounds(done_ms=DONE_MS),
@@ -165,13 +168,25 @@ class LiveDrill(Drill):
             calls = len(self.load.operations)
             left = max(self.ends - time.monotonic(), 0)
             self.say(
-                f"{leader or 'nobody'} leads; {len(runs)} runs, {done} ended; {calls} calls;"
-                f" {left:.0f} s to go"
+                f"leader: {leader or 'none'}; {len(runs)} runs, {done} finished; {calls} calls;"
+                f" {left:.0f} s left"
             )
 
     async def _end(self) -> list[JobFacts]:
         self.cluster.faults.extend(self._changes())
         return await super()._end()
+
+    async def _replicas(self) -> Replicas:
+        """Checks only that the reachable nodes catch up; takes no backup of a cluster in use."""
+        cluster = self.cluster
+        leader = await cluster.leader()
+        # The client may know a node by its address rather than its id.
+        statuses = await asyncio.gather(*map(cluster.status, cluster.node_ids))
+        nodes = {s.node_id: n for n, s in zip(cluster.node_ids, statuses, strict=True) if s}
+        if leader not in nodes:
+            raise DrillFailed(f"leader {leader} stopped responding")
+        read = partial(read_index, cluster.client)
+        return await final_states(read, nodes[leader], list(nodes.values()))
 
     def _changes(self) -> list[Fault]:
         """Changes of leadership, which are not the drill's doing but excuse what they delay."""
@@ -201,7 +216,9 @@ class LiveDrill(Drill):
                     self.say(f"removed everything in {self.namespace}")
                     return
             if time.monotonic() > ends:
-                raise DrillFailed(f"jobs of the namespace {self.namespace} are left: delete them")
+                raise DrillFailed(
+                    f"could not remove all jobs in namespace {self.namespace}: delete them manually"
+                )
             await asyncio.sleep(LOOK_EVERY_S)
 
 
@@ -216,10 +233,10 @@ async def _script(drill: Drill) -> None:
             continue
         worker = drill.random.choice(drill.workers)
         if freeze:
-            drill.say(f"freezes its own {worker} past its leases")
+            drill.say(f"freezing test worker {worker} until its leases expire")
             await drill.cluster.freeze(worker, for_s=LEASE_S * 1.7)
         elif worker not in drill.cluster.dead():
-            drill.say(f"kills its own {worker}")
+            drill.say(f"killing test worker {worker}")
             drill.cluster.signal(worker, signal.SIGKILL)
         freeze = not freeze
         await drill.rest(min(8.0, max(drill.ends - time.monotonic(), 0)))

@@ -26,7 +26,7 @@ def build(folder: Path) -> Path:
         return library
     compiler = shutil.which("cc") or shutil.which("gcc") or shutil.which("clang")
     if compiler is None:
-        raise NoCompiler("bending a clock or a disk needs a C compiler: install gcc or clang")
+        raise NoCompiler("injecting clock or disk faults needs a C compiler: install gcc or clang")
     source = folder / "preload.c"
     source.write_bytes(resources.files(__package__).joinpath("preload.c").read_bytes())
     subprocess.run(

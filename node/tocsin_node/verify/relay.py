@@ -98,7 +98,7 @@ class Relay:
         async with asyncio.timeout(PATIENCE_S):
             answer = await stdout.readline()
         if not answer:
-            raise ConnectionError(f"the relay has ended: see {self._log}")
+            raise ConnectionError(f"the network relay exited: see {self._log}")
 
 
 class _Relaying:

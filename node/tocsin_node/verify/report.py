@@ -15,8 +15,8 @@ from tocsin_node.verify.figures import ASKED, gaps_by_fault, percentile
 PROMISES: Mapping[str, str] = {
     name: (rule.__doc__ or "").strip().splitlines()[0] for name, rule in RULES.items()
 }
-UNITS = "Seconds; gaps: median / longest; late: 99th percentile, from due to the first call."
-FAULT_UNITS = "Seconds; gaps: median / 99th percentile / longest."
+UNITS = "In seconds. Gaps: median / longest. Late: p99 from due time to first start."
+FAULT_UNITS = "In seconds. Gaps: median / p99 / longest."
 BROKEN_SHOWN = 50
 OPEN_MAX = 4  # drills whose pictures are shown without being asked for
 STYLE = (
@@ -35,7 +35,7 @@ def table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
     Gaps are the median and the longest, lateness is the 99th percentile; seconds.
     """
     titles = ("scenario", "seeds", "due", "runs", "write gap", "start gap", "late")
-    rows: list[tuple[str, ...]] = [(*titles, "broken")]
+    rows: list[tuple[str, ...]] = [(*titles, "failed")]
     for name in dict.fromkeys(held.scenario.name for held in drills):
         found = [held for held in drills if held.scenario.name == name]
         rows.append(
@@ -56,17 +56,17 @@ def table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
 def rule_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
     """One row for each rule, and for what scenarios ask beyond the rules: what, and the verdict."""
     asked = {held.scenario.name: held.scenario.summary for held in drills}
-    rows: list[tuple[str, ...]] = [("verdict", "what must hold")]
+    rows: list[tuple[str, ...]] = [("verdict", "check")]
     for name, what in {**PROMISES, **asked}.items():
         count = sum(broken.rule == name for held in drills for broken in held.verdict.broken)
         if count or name in PROMISES:
-            rows.append((f"{count} broken" if count else "holds", what))
+            rows.append((f"{count} failed" if count else "passed", what))
     return rows
 
 
 def fault_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
     """One row for each kind of fault, over all drills; gaps as p50, p99, longest."""
-    rows: list[tuple[str, ...]] = [("fault", "count", "write gap", "start gap", "asked", "")]
+    rows: list[tuple[str, ...]] = [("fault", "count", "write gap", "start gap", "target", "")]
     for gaps in gaps_by_fault(held.figures for held in drills):
         asked = ASKED.get(gaps.kind)
         missed = gaps.missed()
@@ -132,16 +132,16 @@ def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
     broken = sum(len(held.verdict.broken) for held in drills)
     parts = [
         "<!doctype html><html lang='en'><meta charset='utf-8'>",
-        "<meta name='viewport' content='width=device-width'><title>Tocsin: fault drill</title>",
-        f"<style>{STYLE}{picture.STYLE}</style><h1>Fault drill</h1>",
+        "<meta name='viewport' content='width=device-width'><title>Tocsin fault tests</title>",
+        f"<style>{STYLE}{picture.STYLE}</style><h1>Fault tests</h1>",
         f"<p class='{'no' if broken else 'ok'}'><b>{_conclusion(drills, broken)}</b></p>",
         "".join(f"<p class='no'>{html.escape(why)}</p>" for why in not_held),
         _html_table(rule_table(drills), "Rules"),
-        _html_table(table(drills), f"Drills. {UNITS}", numbers=True, linked=True),
+        _html_table(table(drills), f"Scenarios. {UNITS}", numbers=True, linked=True),
         _html_table(fault_table(drills), f"Faults. {FAULT_UNITS}", numbers=True),
-        "<h2>What happened</h2><p>Each dot is a call of a handler, the higher the later it was:"
-        " dark if that attempt succeeded, red if it failed, lost its lease or was cancelled."
-        " Point at a bar to see more.</p>",
+        "<h2>Timelines</h2><p>Each dot is an attempt; higher dots started later after their due"
+        " time. Dark attempts succeeded. Red ones failed, lost their lease or were cancelled."
+        " Hover over a bar for details.</p>",
     ]
     for name in dict.fromkeys(held.scenario.name for held in drills):
         found = [held for held in drills if held.scenario.name == name]
@@ -158,10 +158,8 @@ def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
 def _conclusion(drills: Sequence[Held], broken: int) -> str:
     occurrences = sum(held.verdict.counted["occurrences"] for held in drills)
     runs = sum(held.verdict.counted["runs"] for held in drills)
-    verdict = f"{broken:,} times a rule was broken" if broken else "every rule holds"
-    return (
-        f"Drills: {len(drills)}, occurrences: {occurrences:,}, runs: {runs:,}. In all: {verdict}."
-    )
+    verdict = f"{broken:,} checks failed" if broken else "all checks passed"
+    return f"Tests: {len(drills)}, occurrences: {occurrences:,}, runs: {runs:,}. Result: {verdict}."
 
 
 def _section(held: Held) -> str:
@@ -172,7 +170,7 @@ def _section(held: Held) -> str:
     broken = "".join(f"<li>{html.escape(str(each))}</li>" for each in verdict.broken[:BROKEN_SHOWN])
     return (
         f"<h3>Seed {held.seed}: <span class='{'ok' if verdict.ok else 'no'}'>"
-        f"{'holds' if verdict.ok else f'{len(verdict.broken):,} broken'}</span></h3>"
+        f"{'passed' if verdict.ok else f'{len(verdict.broken):,} failed'}</span></h3>"
         f"<ul class='no'>{broken}</ul>{picture.picture(held)}<p class='small'>{counted}</p>"
     )
 
@@ -191,7 +189,7 @@ def _html_table(
     head = "".join(f"<th>{title}</th>" for title in titles)
     body = ""
     for first, *rest in others:
-        verdict = f" class='{'ok' if first == 'holds' else 'no'}'" if not numbers else ""
+        verdict = f" class='{'ok' if first == 'passed' else 'no'}'" if not numbers else ""
         name = f"<a href='#{first}'>{first}</a>" if linked else first
         body += f"<tr><td{verdict}>{name}</td>{''.join(f'<td>{cell}</td>' for cell in rest)}</tr>"
     return (

@@ -82,10 +82,10 @@ def main(argv: Sequence[str]) -> int:
             found.append(each)
             took = f"after {(time.monotonic() - began) / 60:.0f} minutes"
             console.print(
-                f"[bold]{len(found)} drills[/bold] {took}, about {left_s() / 60:.0f} to go"
+                f"[bold]{len(found)} done[/bold] {took}, about {left_s() / 60:.0f} minutes left"
             )
     except KeyboardInterrupt:
-        console.print("stopped; what was held so far:")
+        console.print("interrupted; results so far:")
     # Side by side they end in another order than that of the list.
     found.sort(key=lambda each: list(SCENARIOS).index(_name(each)))
     return _finish(found, options, console, took_s=time.monotonic() - began)
@@ -113,12 +113,12 @@ def _plan(
             can = len(found) < len(names) or any(isinstance(each, Held) for each in found)
             return can and time.monotonic() < ends
 
-        console.print(f"seeds from {options.seed} on, for {options.minutes:g} minutes")
+        console.print(f"running for {options.minutes:g} minutes, starting with seed {options.seed}")
         endless = (task(name, seed) for seed in count(options.seed) for name in names)
         return takewhile(goes_on, endless), lambda: max(ends - time.monotonic(), 0)
 
     seeds = range(options.seed, options.seed + options.seeds)
-    console.print(f"seeds {', '.join(map(str, seeds))}: --seed {options.seed} plays them again")
+    console.print(f"seeds {', '.join(map(str, seeds))} (repeat with --seed {options.seed})")
     tasks = [task(name, seed) for seed in seeds for name in names]
     if options.at_once > 1:  # the longest first, so that none is left alone at the end
         tasks.sort(key=lambda each: SCENARIOS[each.name].seconds, reverse=True)
@@ -177,13 +177,13 @@ def _report(
     try:
         held = asyncio.run(make(folder, say).hold())
     except (DrillFailed, NoCompiler) as failure:
-        console.print(f"[red]could not be held:[/red] {who}{escape(str(failure))}")
+        console.print(f"[red]could not run:[/red] {who}{escape(str(failure))}")
         console.print(f"logs are kept in {folder}")
         return NotHeld(task, str(failure).splitlines()[0])
     for broken in held.verdict.broken[:BROKEN_SHOWN]:
-        console.print(f"[red]broken:[/red] {who}{escape(str(broken))}")
+        console.print(f"[red]failed:[/red] {who}{escape(str(broken))}")
     counted = ", ".join(f"{key} {value}" for key, value in held.verdict.counted.items())
-    say(f"{'[green]holds[/green]' if held.verdict.ok else '[red]is broken[/red]'}: {counted}")
+    say(f"{'[green]passed[/green]' if held.verdict.ok else '[red]failed[/red]'}: {counted}")
     if held.verdict.ok and not task.keep:
         shutil.rmtree(folder, ignore_errors=True)
     else:
@@ -205,9 +205,9 @@ def _live(options: argparse.Namespace, console: Console) -> int:
         make = partial(_live_drill, everybody, options.seed, namespace, seconds)
         found.append(_report(task, console, "", make))
     except (KeyboardInterrupt, asyncio.CancelledError):
-        console.print("stopped; nothing was judged")
+        console.print("interrupted; nothing was checked")
     except TocsinError as error:
-        console.print(f"[red]could not be held:[/red] {escape(str(error))}")
+        console.print(f"[red]could not run:[/red] {escape(str(error))}")
     return _finish(found, options, console, took_s=time.monotonic() - began)
 
 
@@ -235,12 +235,12 @@ def _finish(
     if drills:
         show(drills, console)
     not_held = [f"skipped: {each}" for each in skipped]
-    not_held += [f"could not be held: {each}" for each in failed]
+    not_held += [f"could not run: {each}" for each in failed]
     for why in not_held:
         console.print(f"[yellow]{escape(why)}[/yellow]")
     console.print(
-        f"{len(drills)} drills in {took_s / 60:.1f} minutes, {len(skipped)} skipped,"
-        f" {len(failed)} not held"
+        f"tests: {len(drills)} run in {took_s / 60:.1f} minutes, {len(skipped)} skipped,"
+        f" {len(failed)} could not run"
     )
     everything = report.as_json(drills) | {
         "not_held": list(map(str, failed)),
@@ -258,7 +258,7 @@ def _finish(
 def show(drills: Sequence[Held], console: Console) -> None:
     """The tables, within 80 columns."""
     for verdict, what in report.rule_table(drills)[1:]:
-        colour = "green" if verdict == "holds" else "red"
+        colour = "green" if verdict == "passed" else "red"
         console.print(f"[{colour}]{verdict}[/{colour}]  {escape(what)}")
     console.print()
     console.print(_table(report.table(drills), right=range(1, 8)))
@@ -270,7 +270,7 @@ def show(drills: Sequence[Held], console: Console) -> None:
         console.print(f"[dim]{report.FAULT_UNITS}[/dim]")
         for kind, _, _, _, asked, verdict in by_fault[1:]:
             if asked:
-                console.print(f"{kind}: asked at most {asked}: {verdict}")
+                console.print(f"{kind}: target of at most {asked}: {verdict}")
 
 
 def write_reports(
@@ -285,7 +285,7 @@ def write_reports(
         Path(options.json).write_text(json.dumps(everything, indent=1) + "\n")
     if options.html:
         Path(options.html).write_text(report.as_html(drills, not_held))
-        console.print(f"the report is in {options.html}")
+        console.print(f"wrote the report to {options.html}")
 
 
 def _table(rows: Sequence[Sequence[str]], *, right: Sequence[int]) -> Table:
@@ -299,7 +299,7 @@ def _table(rows: Sequence[Sequence[str]], *, right: Sequence[int]) -> Table:
 
 
 def _list(console: Console) -> None:
-    table = Table("scenario", "what is done")
+    table = Table("scenario", "description")
     for scenario in SCENARIOS.values():
         table.add_row(scenario.name, scenario.summary)
     console.print(table)

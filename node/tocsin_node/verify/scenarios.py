@@ -43,7 +43,7 @@ raft: {segment: 4MiB, disk_reserve: 1MiB}
 
 async def kill_leader(drill: Drill, *, down_s: float, why: str = "") -> None:
     leader = await drill.cluster.leader()
-    drill.say(f"kills the leader {leader}{why}")
+    drill.say(f"killing leader {leader}{why}")
     await drill.cluster.kill_nodes([leader], down_s=down_s, kind="leader killed")
 
 
@@ -59,7 +59,7 @@ async def at_work(drill: Drill, target: Target, worker: str, job: str) -> Execut
         )
         return bool(found)
 
-    await drill.cluster.until(f"{worker} works on a run of {job}", has_begun)
+    await drill.cluster.until(f"{worker} starts a run of {job}", has_begun)
     return found[0]
 
 
@@ -77,7 +77,7 @@ async def freeze_at_work(drill: Drill, worker: str, job: str = SLOW.name) -> Non
                 for each in target.executions(since_ms=held.start_ms)
             )
 
-        drill.say(f"freezes {worker} past its leases, amid {held.run}")
+        drill.say(f"freezing {worker} during {held.run} until its leases expire")
         for_s = drill.random.uniform(5, 8)
         await drill.cluster.freeze(worker, for_s=for_s, until=is_done_by_another)
 
@@ -105,13 +105,13 @@ async def follower_killed(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     followers = [node for node in drill.cluster.node_ids if node != leader]
     for follower in followers:
-        drill.say(f"kills the follower {follower}")
+        drill.say(f"killing follower {follower}")
         await drill.cluster.kill_nodes([follower], down_s=drill.random.uniform(1, 5))
         await drill.rest(3)
 
 
 async def all_down(drill: Drill) -> None:
-    drill.say(f"kills every node for {DOWN_S:g} s")
+    drill.say(f"killing all nodes; restarting them in {DOWN_S:g} s")
     await drill.cluster.kill_nodes(drill.cluster.node_ids, down_s=DOWN_S, kind="all killed")
     await drill.settle()
     await drill.rest(5)
@@ -131,7 +131,10 @@ def misfires_as_configured(drill: Drill, history: History) -> Iterator[str]:
             Misfire.LATEST: {OccurrenceOutcome.COALESCED},
         }[job.misfire]
         if outcomes != wanted:
-            yield f"{job.name}: of what fell into the outage {inside}, {outcomes}, not {wanted}"
+            yield (
+                f"{job.name}: occurrences during the outage ({inside}) had outcomes {outcomes},"
+                f" expected {wanted}"
+            )
 
 
 async def worker_frozen(drill: Drill) -> None:
@@ -146,7 +149,7 @@ def something_stale_was_refused(drill: Drill, history: History) -> Iterator[str]
     reports = sum(run.refused_report_count for run in history.runs)
     writes = sum(not write.accepted for write in history.writes)
     if reports < asked or writes < asked:
-        yield f"{reports} stale reports and {writes} stale writes came, {asked} of each were to"
+        yield f"saw {reports} stale reports and {writes} stale writes, expected {asked} of each"
 
 
 async def worker_killed(drill: Drill) -> None:
@@ -154,7 +157,7 @@ async def worker_killed(drill: Drill) -> None:
         worker = drill.random.choice(drill.workers)
         with closing(Target(drill.cluster.target_file)) as target:
             held = await at_work(drill, target, worker, f"{drill.namespace}/{SLOW.name}")
-        drill.say(f"kills {worker}, amid {held.run}")
+        drill.say(f"killing {worker} during {held.run}")
         drill.cluster.processes[worker].kill()
         await drill.rest(drill.random.uniform(5, 8))
 
@@ -162,7 +165,7 @@ async def worker_killed(drill: Drill) -> None:
 async def leader_cut_off(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     others = [node for node in drill.cluster.node_ids if node != leader]
-    drill.say(f"cuts the leader {leader} off for 15 s")
+    drill.say(f"isolating leader {leader} for 15 s")
     ways = [(leader, other) for other in others] + [(other, leader) for other in others]
     await drill.cluster.cut(ways, for_s=15, name=leader)
     await drill.rest(6)
@@ -172,7 +175,7 @@ async def one_way_cuts(drill: Drill) -> None:
     for outwards in (True, False):
         leader = await drill.cluster.leader()
         others = [node for node in drill.cluster.node_ids if node != leader]
-        drill.say(f"the leader {leader} can no longer {'speak' if outwards else 'hear'}")
+        drill.say(f"blocking {'outgoing' if outwards else 'incoming'} traffic of leader {leader}")
         ways = [(leader, other) if outwards else (other, leader) for other in others]
         await drill.cluster.cut(ways, for_s=8, name=leader)
         await drill.rest(6)
@@ -181,7 +184,7 @@ async def one_way_cuts(drill: Drill) -> None:
 async def bad_weather(drill: Drill) -> None:
     relay = drill.cluster.relay
     assert relay is not None, "this scenario has links"
-    drill.say("links take 20 ms, and lose 2 of 100 packets")
+    drill.say("adding 20 ms latency and 2% packet loss between nodes")
     await relay.weather(delay_ms=20, jitter_ms=15, loss=0.02)
     await drill.rest(10)
     await kill_leader(drill, down_s=2)
@@ -191,7 +194,7 @@ async def bad_weather(drill: Drill) -> None:
 
 async def rolling_restart(drill: Drill) -> None:
     for node_id in drill.cluster.node_ids:
-        drill.say(f"restarts {node_id}")
+        drill.say(f"restarting {node_id}")
         await drill.cluster.stop_node(node_id)
         await drill.rest(3)
 
@@ -199,13 +202,13 @@ async def rolling_restart(drill: Drill) -> None:
 async def leader_frozen(drill: Drill) -> None:
     for _ in range(2):
         leader = await drill.cluster.leader()
-        drill.say(f"freezes the leader {leader}")
+        drill.say(f"freezing leader {leader}")
         await drill.cluster.freeze(leader, for_s=drill.random.uniform(5, 8), kind="leader frozen")
         await drill.rest(5)
 
 
 async def host_frozen(drill: Drill) -> None:
-    drill.say("freezes everything for 40 s")
+    drill.say("freezing all nodes and workers for 40 s")
     everything = [*drill.cluster.node_ids, *drill.workers]
     await asyncio.gather(
         *(drill.cluster.freeze(name, for_s=40, kind="host frozen") for name in everything)
@@ -217,7 +220,7 @@ async def two_of_five_gone(drill: Drill) -> None:
     leader = await drill.cluster.leader()
     others = [node for node in drill.cluster.node_ids if node != leader]
     for node_id in (leader, others[0]):
-        drill.say(f"kills {node_id} for good")
+        drill.say(f"killing {node_id} permanently")
         drill.cluster.kill(node_id)
     start_ms = drill.now_ms()
     await drill.cluster.leader()
@@ -226,7 +229,7 @@ async def two_of_five_gone(drill: Drill) -> None:
 
 
 async def no_worker(drill: Drill) -> None:
-    drill.say("all workers are frozen for 20 s")
+    drill.say("freezing all workers for 20 s")
     await asyncio.gather(
         *(drill.cluster.freeze(name, for_s=20, kind="no worker") for name in drill.workers)
     )
@@ -259,8 +262,11 @@ async def repeated_reports(drill: Drill) -> None:
         await drill.rest(1)  # acknowledged and confirmed, and then never named again
         worker.forget(old)
         new = await worker.take()
-        drill.expect(new.lease.run == old.lease.run, f"{old.lease.run} came back")
-        drill.expect(new.lease.fencing_token > old.lease.fencing_token, "under a newer token")
+        drill.expect(new.lease.run == old.lease.run, f"{old.lease.run} was not reassigned")
+        drill.expect(
+            new.lease.fencing_token > old.lease.fencing_token,
+            "the reassigned run has no newer token",
+        )
         await _told(drill, worker, old, "FENCED", current=new.lease.fencing_token)
         worker.work(target, new)
         await _told(drill, worker, new, "APPLIED")
@@ -269,28 +275,28 @@ async def repeated_reports(drill: Drill) -> None:
         stale.append(old)
 
     try:
-        drill.say("reports are sent twice, and by another worker")
+        drill.say("sending reports twice, and from another worker")
         async with faulty_worker.Rude(nodes, drill.reports) as worker:
             async with faulty_worker.Rude(nodes, drill.reports, slots=0) as idle:
                 for _ in range(5):
                     await once(worker, idle)
-            drill.say("and after their leases were lost")
+            drill.say("sending reports after their leases expired")
             for _ in range(3):
                 await after_lease_loss(worker)
-        drill.say("a worker vanishes before it has acknowledged")
+        drill.say("disconnecting a worker before it acknowledges a run")
         await drill.load.trigger("rude", client, job)
         async with faulty_worker.Rude(nodes, drill.reports, silent=True) as worker:
             dropped = await worker.take()
         async with faulty_worker.Rude(nodes, drill.reports) as worker:
             again = await worker.take()
-            drill.expect(again.lease.run == dropped.lease.run, "the dropped run came back")
+            drill.expect(again.lease.run == dropped.lease.run, "the dropped run was not reassigned")
             drill.expect(again.lease.attempt == 1, f"{again.lease.run} used up an attempt")
             worker.work(target, again)
             await _told(drill, worker, again, "APPLIED")
             await _told(drill, worker, dropped, "FENCED", current=again.lease.fencing_token)
             done.append(again)
             stale.append(dropped)
-        await kill_leader(drill, down_s=1, why=" and repeats everything to the next one")
+        await kill_leader(drill, down_s=1, why=" and resending all reports to the next leader")
         async with faulty_worker.Rude(nodes, drill.reports) as worker:
             for item in done:
                 await _told(drill, worker, item, "ALREADY_APPLIED")
@@ -314,10 +320,13 @@ async def _told(
     outcome = drill.reports[-1].outcome
     lease = item.lease
     drill.expect(
-        outcome == wanted, f"{lease.run} under {lease.fencing_token}: {outcome}, not {wanted}"
+        outcome == wanted,
+        f"{lease.run} with token {lease.fencing_token}: got {outcome}, expected {wanted}",
     )
     if current:
-        drill.expect(told.current_token == current, f"{lease.run}: told of {told.current_token}")
+        drill.expect(
+            told.current_token == current, f"{lease.run}: wrong current token {told.current_token}"
+        )
 
 
 async def retried_triggers(drill: Drill) -> None:
@@ -338,15 +347,17 @@ async def retried_triggers(drill: Drill) -> None:
     try:
         for kill in range(4):
             ids = [f"again-{kill}-{number}" for number in range(40)]
-            dying = asyncio.create_task(kill_leader(drill, down_s=1, why=" amid repeated triggers"))
+            dying = asyncio.create_task(
+                kill_leader(drill, down_s=1, why=" during repeated triggers")
+            )
             for number in range(0, len(ids), 4):
                 await everywhere(ids[number : number + 4])
             await dying
             await drill.settle()
             await everywhere(ids)
-            drill.expect(names.keys() >= set(ids), "each id was answered in the end")
+            drill.expect(names.keys() >= set(ids), "some request ids never got a response")
         for request_id, found in names.items():
-            drill.expect(len(found) == 1, f"{request_id} made {found}")
+            drill.expect(len(found) == 1, f"request {request_id} created several runs: {found}")
     finally:
         for client in clients:
             await client.close()
@@ -395,7 +406,7 @@ def no_small_disk() -> str:
         check=False,
     )
     said = tried.stderr.strip().splitlines()
-    return f"no file system can be mounted: {said[0] if said else ''}" if tried.returncode else ""
+    return f"cannot mount a file system: {said[0] if said else ''}" if tried.returncode else ""
 
 
 async def few_descriptors(drill: Drill) -> None:
@@ -404,7 +415,7 @@ async def few_descriptors(drill: Drill) -> None:
     start_ms = drill.now_ms()
     soft, hard = resource.prlimit(pid, resource.RLIMIT_NOFILE)
     open_now = len(os.listdir(f"/proc/{pid}/fd"))
-    drill.say(f"{leader} has {open_now} open files and may have 5 more, while 40 clients come")
+    drill.say(f"limiting {leader} to {open_now + 5} open files while 40 clients connect")
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (open_now + 5, hard))
     host, port = api_addresses(drill.cluster)[leader].rsplit(":", 1)
     clients = [await asyncio.open_connection(host, int(port)) for _ in range(40)]
@@ -414,13 +425,13 @@ async def few_descriptors(drill: Drill) -> None:
         with suppress(FileNotFoundError):
             most = max(most, len(os.listdir(f"/proc/{pid}/fd")))
     drill.say(f"{leader} had {most} open files")
-    drill.expect(most >= open_now + 4, f"{leader} came to its limit of {open_now + 5} files")
+    drill.expect(most >= open_now + 4, f"{leader} did not reach its limit of {open_now + 5} files")
     for _, writer in clients:
         writer.close()
     with suppress(ProcessLookupError):
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (soft, hard))
     if leader in drill.cluster.dead():
-        drill.say(f"{leader} has ended, and is started again")
+        drill.say(f"{leader} exited; restarting it")
         drill.cluster.start_node(leader)
     await drill.settle()
     drill.cluster.mended("few descriptors", leader, start_ms)
@@ -431,7 +442,7 @@ async def little_cpu(drill: Drill) -> None:
     """A quota as a container has it: of each tenth of a second, the leader gets a fifth."""
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
-    drill.say(f"{leader} gets a fifth of its processor for 15 s")
+    drill.say(f"limiting {leader} to 20% CPU for 15 s")
     ends = time.monotonic() + 15
     while time.monotonic() < ends:
         drill.cluster.signal(leader, signal.SIGSTOP)
@@ -452,23 +463,23 @@ async def damaged_files(drill: Drill) -> None:
         folder = drill.cluster.data_of(node_id)
         file = max((folder / "journal").glob("*.seg"))
         what = _tear(file) if tear else _flip(file, drill)
-        drill.say(f"kills {node_id} and damages its journal: {what}")
+        drill.say(f"killing {node_id} and damaging its journal: {what}")
         drill.cluster.start_node(node_id)
         refused = await drill.cluster.follows_or_ends(node_id)
         said = drill.cluster.tail(node_id, 50)
         if tear:
-            drill.expect(not refused, f"{node_id} goes on without what was never whole")
+            drill.expect(not refused, f"{node_id} did not start after a torn write")
             drill.expect(
-                "discarding an incomplete write" in said, f"{node_id} says that it took it off"
+                "discarding an incomplete write" in said, f"{node_id} did not log the repair"
             )
         else:
-            drill.expect(refused, f"{node_id} noticed the flipped bit")
-            drill.expect(file.name in said, f"{node_id} named the damaged file")
+            drill.expect(refused, f"{node_id} did not detect the flipped bit")
+            drill.expect(file.name in said, f"{node_id} did not name the damaged file")
         if refused:
-            drill.say(f"{node_id} names the file and ends; its folder is lost, it rejoins")
+            drill.say(f"{node_id} refused to start; rejoining it with an empty data folder")
             folder.rename(folder.with_name(f"{node_id}-damaged"))
             drill.cluster.start_node(node_id, "--rejoin")
-            again = f"{node_id} has a vote again"
+            again = f"{node_id} can vote again"
             await drill.cluster.until(again, partial(_votes, drill, node_id))
         drill.cluster.mended("file damaged", node_id, start_ms)
         await drill.rest(4)
@@ -509,11 +520,11 @@ async def _another_leads(drill: Drill, node_id: str) -> None:
     async def another() -> bool:
         return await drill.cluster.leader() != node_id
 
-    await drill.cluster.until(f"another one than {node_id} leads", another)
+    await drill.cluster.until(f"a node other than {node_id} is the leader", another)
 
 
 async def _was_up(drill: Drill, node_id: str) -> None:
-    drill.expect(node_id not in drill.cluster.dead(), f"{node_id} stayed up")
+    drill.expect(node_id not in drill.cluster.dead(), f"{node_id} exited unexpectedly")
     if node_id in drill.cluster.dead():
         drill.cluster.start_node(node_id)
     await drill.settle()
@@ -527,14 +538,14 @@ async def policies_at_work(drill: Drill) -> None:
 
 async def limits_under_churn(drill: Drill) -> None:
     for _ in range(2):
-        await kill_leader(drill, down_s=1, why=" while runs wait for their limits")
+        await kill_leader(drill, down_s=1, why=" while runs are blocked by limits")
         await drill.rest(4)
     await freeze_at_work(drill, drill.random.choice(drill.workers), "two-at-once")
     await drill.rest(4)
 
 
 async def dying_handlers(drill: Drill) -> None:
-    drill.say("handlers kill their process: at once, or after their effect")
+    drill.say("handlers kill their process before or after their effect")
     await drill.rest(25)
 
 
@@ -550,7 +561,7 @@ async def flood(drill: Drill) -> None:
             for number in range(300):
                 all_at_once.create_task(drill.load.trigger(f"flood-{number}", drill.cluster.client))
 
-    drill.say("leases expire while 3,000 triggers come in")
+    drill.say("leases expire while 3,000 triggers arrive")
     frozen = asyncio.create_task(freeze_at_work(drill, drill.workers[0]))
     for _ in range(10):
         await storm()
@@ -570,7 +581,7 @@ async def slow_disk(drill: Drill) -> None:
 
 
 async def handed_round(drill: Drill) -> None:
-    drill.say("leadership is handed over a hundred times")
+    drill.say("transferring leadership 100 times")
     leader = await drill.cluster.leader()
     for _ in range(100):
         others = [node for node in drill.cluster.node_ids if node != leader]
@@ -585,7 +596,7 @@ def every_second_ran_soon(drill: Drill, history: History) -> Iterator[str]:
     """Whoever leads, the canary sings: each run starts within three seconds."""
     late = [ms for ms in lateness_ms(history, "default/tick") if ms > 3000]
     if late:
-        yield f"{len(late)} runs of default/tick began more than 3 s late, up to {max(late)} ms"
+        yield f"{len(late)} runs of default/tick started more than 3 s late, up to {max(late)} ms"
 
 
 async def clocks_stepped(drill: Drill) -> None:
@@ -594,7 +605,7 @@ async def clocks_stepped(drill: Drill) -> None:
         others = [node for node in drill.cluster.node_ids if node != leader]
         node = leader if ahead else drill.random.choice(others)
         start_ms = drill.now_ms()
-        drill.say(f"steps the wall clock of {node} by {hours:+} h{' (it leads)' * ahead}")
+        drill.say(f"stepping the wall clock of {node} by {hours:+} h{' (the leader)' * ahead}")
         drill.cluster.orders[node].step_clock(hours * 3600)
         await drill.rest(6)
         drill.cluster.orders[node].step_clock(0)
@@ -604,7 +615,7 @@ async def clocks_stepped(drill: Drill) -> None:
 
 async def as_shipped(drill: Drill) -> None:
     worker = drill.random.choice(drill.workers)
-    drill.say(f"kills {worker}, and then the leader, with every setting as shipped")
+    drill.say(f"killing {worker}, then the leader, with default settings")
     drill.cluster.processes[worker].kill()
     await drill.rest(3)
     await kill_leader(drill, down_s=2)
@@ -632,10 +643,10 @@ async def failing_disk(drill: Drill) -> None:
 SCENARIOS: Mapping[str, Scenario] = {
     each.name: each
     for each in (
-        Scenario("brief", "the leader is killed, a worker is frozen", brief, MIXED),
+        Scenario("brief", "the leader is killed and a worker is frozen", brief, MIXED),
         Scenario(
             "leader-churn",
-            "the leader is killed again and again",
+            "the leader is killed repeatedly",
             leader_churn,
             MIXED,
             seconds=60,
@@ -673,57 +684,63 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "worker-frozen",
-            "each worker is frozen past its leases",
+            "each worker is frozen until its leases expire",
             worker_frozen,
             MIXED,
             check=something_stale_was_refused,
         ),
-        Scenario("worker-killed", "workers are killed in mid-run", worker_killed, MIXED),
+        Scenario("worker-killed", "workers are killed during a run", worker_killed, MIXED),
         Scenario(
-            "leader-cut-off", "the leader is cut off for 15 s", leader_cut_off, MIXED, relayed=True
+            "leader-cut-off", "the leader is isolated for 15 s", leader_cut_off, MIXED, relayed=True
         ),
         Scenario(
             "one-way-cuts",
-            "the leader can speak but not hear, then hear but not speak",
+            "the leader's traffic is blocked in one direction, then the other",
             one_way_cuts,
             MIXED,
             relayed=True,
         ),
-        Scenario("bad-weather", "links are slow and lossy", bad_weather, MIXED, relayed=True),
+        Scenario(
+            "bad-weather", "the network is slow and drops packets", bad_weather, MIXED, relayed=True
+        ),
         Scenario("rolling-restart", "each node is restarted in turn", rolling_restart, MIXED),
         Scenario("leader-frozen", "the leader is frozen twice", leader_frozen, MIXED),
         Scenario(
             "host-frozen",
-            "everything is frozen for 40 s",
+            "all nodes and workers are frozen for 40 s",
             host_frozen,
             MIXED,
             seconds=60,
         ),
         Scenario(
-            "two-of-five-gone", "two of five nodes go for good", two_of_five_gone, MIXED, nodes=5
+            "two-of-five-gone",
+            "two of five nodes fail permanently",
+            two_of_five_gone,
+            MIXED,
+            nodes=5,
         ),
         Scenario(
             "repeated-reports",
-            "reports are sent twice, after their lease, and by workers that vanished",
+            "reports are sent twice, after lease expiry, and by workers that disconnected",
             repeated_reports,
             [TICK],
         ),
         Scenario(
             "retried-triggers",
-            "triggers go to every node, again and again, while leaders are killed",
+            "triggers are repeated on every node while leaders are killed",
             retried_triggers,
             [TICK],
         ),
         Scenario(
             "full-disk",
-            "files of the leader get no further room",
+            "the leader cannot allocate disk space",
             full_disk,
             MIXED,
             bent=("n1", "n2", "n3"),
         ),
         Scenario(
             "full-file-system",
-            "the leader's data is on a small file system, and that is full",
+            "the leader's file system fills up",
             full_file_system,
             MIXED,
             small_disks=True,
@@ -731,21 +748,21 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "few-descriptors",
-            "the leader may open five more files, while forty clients come",
+            "the leader runs out of file descriptors while 40 clients connect",
             few_descriptors,
             MIXED,
         ),
-        Scenario("little-cpu", "the leader gets a fifth of its processor", little_cpu, MIXED),
+        Scenario("little-cpu", "the leader is limited to 20% CPU", little_cpu, MIXED),
         Scenario(
             "damaged-files",
-            "the end of one journal is torn, a bit of another is flipped",
+            "one journal has a torn write, another a flipped bit",
             damaged_files,
             MIXED,
         ),
-        Scenario("no-worker", "no worker answers for 20 s", no_worker, MIXED),
+        Scenario("no-worker", "no worker responds for 20 s", no_worker, MIXED),
         Scenario(
             "policies",
-            "each overlap policy, under work longer than the interval",
+            "runs take longer than their interval, under each overlap policy",
             policies_at_work,
             [
                 Planned("one", work={"work_ms": 2500}),
@@ -763,7 +780,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "limits",
-            "the leader is killed and a worker frozen while runs wait for their limits",
+            "the leader is killed and a worker frozen while runs are blocked by limits",
             limits_under_churn,
             [
                 Planned(
@@ -794,7 +811,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "dying-handlers",
-            "handlers kill their process, at once or after their effect",
+            "handlers kill their process before or after their effect",
             dying_handlers,
             [
                 TICK,
@@ -811,7 +828,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "flood",
-            "3,000 triggers come in while leases expire",
+            "3,000 triggers arrive while leases expire",
             flood,
             MIXED,
         ),
@@ -824,7 +841,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "handed-round",
-            "leadership is handed over a hundred times",
+            "leadership is transferred 100 times",
             handed_round,
             MIXED,
             check=every_second_ran_soon,
@@ -832,7 +849,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "clocks-stepped",
-            "wall clocks of the leader and of followers are stepped by six hours, both ways",
+            "leader and follower wall clocks jump six hours forward and back",
             clocks_stepped,
             MIXED,
             bent=("n1", "n2", "n3"),
@@ -840,7 +857,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         ),
         Scenario(
             "as-shipped",
-            "a worker and the leader are killed, with every setting as shipped",
+            "a worker and the leader are killed, with default settings",
             as_shipped,
             MIXED,
             settings=SHIPPED,

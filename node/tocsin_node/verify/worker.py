@@ -63,7 +63,7 @@ def main(config: str, target_file: str, worker_id: str, slots: str, queue: str =
         _work(None if stubborn else context, work_ms)
         if context.attempt <= fail:
             store.end(noted)
-            raise RuntimeError(f"attempt {context.attempt} of {fail} that fail")
+            raise RuntimeError(f"planned failure {context.attempt} of {fail}")
         resource = context.job if exclusive else run
         accepted = store.write(resource, run=run, token=token)
         fresh = accepted and store.effect(context.idempotency_key, run=run, token=token)
