@@ -43,7 +43,7 @@ def use_command_line(cluster_file):
         assert done.returncode == code, done
         return done.stdout
 
-    cli("job", "create", "hello", "--every", "24h", "--command", "echo hello")
+    cli("job", "create", "hello", "--at", "2025-01-01T00:00:00Z", "--command", "echo hello")
     assert "hello" in cli("job", "list")
     with subprocess.Popen([*command, "worker", "shell"]) as worker:
         try:
