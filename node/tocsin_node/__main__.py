@@ -79,13 +79,13 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     fault = await _first_contact(server.group.engine)
     said = f"node {node.id} ready: {addresses}"
     if fault:
-        said = f"error: node {node.id} is refused by its peers and does nothing: {fault}"
+        said = f"error: node {node.id} is refused by its peers and cannot join the cluster: {fault}"
     print(said, file=sys.stderr, flush=True)
     await stop.wait()
     # A second signal ends the process at once, should the stop hang.
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.remove_signal_handler(number)
-    log.info("node %s stops", node_id)
+    log.info("node %s is stopping", node_id)
     collecting.cancel()
     await server.stop()
     return EXIT_OK
@@ -128,19 +128,27 @@ def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="tocsin node", description="Run one node of a Tocsin cluster."
     )
-    parser.add_argument("--node", required=True, metavar="ID", help="which node of the file to run")
     parser.add_argument(
-        "-c", "--config", default="cluster.yaml", metavar="FILE", help="default: cluster.yaml"
+        "--node", required=True, metavar="ID", help="id of the node to run, from the cluster file"
+    )
+    parser.add_argument(
+        "-c",
+        "--config",
+        default="cluster.yaml",
+        metavar="FILE",
+        help="the cluster file (default: cluster.yaml)",
     )
     parser.add_argument(
         "--data-dir",
         metavar="DIR",
-        help="in place of the file's data_dir; the node uses the folder DIR/<ID>",
+        help="override the cluster file's data_dir; the node uses DIR/<ID>",
     )
     parser.add_argument(
-        "--rejoin", action="store_true", help="its folder was lost, and an empty one is there"
+        "--rejoin",
+        action="store_true",
+        help="rejoin the cluster with an empty data directory after losing the old one",
     )
-    parser.add_argument("--log-level", choices=LEVELS, help="in place of the file's log.level")
+    parser.add_argument("--log-level", choices=LEVELS, help="override the cluster file's log.level")
     return parser.parse_args(argv)
 
 

@@ -65,4 +65,4 @@ async def collect_now_and_then(leads: Callable[[], bool], *, every_s: float = FU
         put_off = 0
         found = gc.collect()
         gc.freeze()
-        log.debug("a full collection found %d objects", found)
+        log.debug("full garbage collection found %d unreachable objects", found)

@@ -76,39 +76,41 @@ class Metrics:
         self._queues: set[str] = set()  # that are counted by name
         self.registry = registry = CollectorRegistry()
         self._runs = Counter(
-            "tocsin_runs", "Runs that ended.", ["queue", "outcome"], registry=registry
+            "tocsin_runs", "Finished runs.", ["queue", "outcome"], registry=registry
         )
         self._fire_delay = Histogram(
             "tocsin_fire_delay_seconds",
-            "From the due time of an occurrence to the entry that made its run.",
+            "Time from an occurrence's due time to the creation of its run.",
             SHORT_S,
         )
         self._queue_wait = Histogram(
             "tocsin_queue_wait_seconds",
-            "From the moment that a run was ready to the grant of its attempt.",
+            "Time from a run becoming ready to its lease being granted.",
             SHORT_S,
         )
         self._duration = Histogram(
             "tocsin_run_duration_seconds",
-            "From the grant of the last attempt to the end of the run.",
+            "Duration of the last attempt of a finished run.",
             LONG_S,
         )
         for histogram in (self._fire_delay, self._queue_wait, self._duration):
             registry.register(histogram)
         self._expired = Counter(
-            "tocsin_lease_expired", "Attempts that ended with their lease.", registry=registry
+            "tocsin_lease_expired",
+            "Attempts that ended because their lease expired.",
+            registry=registry,
         )
         self._fenced = Counter(
-            "tocsin_fenced", "Reports that came after their lease was over.", registry=registry
+            "tocsin_fenced", "Reports rejected because their lease had ended.", registry=registry
         )
         errors = Gauge(
             "tocsin_internal_errors",
-            "Parts of this node that raised when they were told of an entry, which is a bug.",
+            "Exceptions raised by state listeners on this node. Each one is a bug.",
             registry=registry,
         )
         errors.set_function(lambda: replica.listener_errors)
         self._leader_changes = Counter(
-            "tocsin_raft_leader_changes", "Leaders that this node has followed.", registry=registry
+            "tocsin_raft_leader_changes", "Leader changes seen by this node.", registry=registry
         )
 
         def gauge(name: str, text: str) -> Gauge:
@@ -116,32 +118,30 @@ class Metrics:
 
         self._leads = gauge("raft_is_leader", "1 on the leader, else 0.")
         self._term = gauge("raft_term", "The Raft term.")
-        self._commit_index = gauge("raft_commit_index", "Log index up to which all is committed.")
-        self._applied_index = gauge("raft_applied_index", "Log index up to which all is applied.")
-        self._jobs = gauge("jobs", "Jobs that are stored.")
-        self._active = gauge("active_runs", "Runs that have not ended.")
-        self._dead_letters = gauge("dead_letters", "Runs that are kept as FAILED.")
+        self._commit_index = gauge("raft_commit_index", "Highest committed log index.")
+        self._applied_index = gauge("raft_applied_index", "Highest applied log index.")
+        self._jobs = gauge("jobs", "Stored jobs.")
+        self._active = gauge("active_runs", "Unfinished runs.")
+        self._dead_letters = gauge("dead_letters", "Retained runs in the FAILED state.")
         self._alerts = gauge("alerts", "Jobs that have not succeeded in time or cannot be planned.")
-        self._dropped_events = gauge(
-            "dropped_events", "Events that subscriptions which exist were not told of."
-        )
-        self._workers = gauge("workers", "Workers with a session; on the leader.")
+        self._dropped_events = gauge("dropped_events", "Events dropped for existing subscriptions.")
+        self._workers = gauge("workers", "Connected workers (leader only).")
         self._slots = Gauge(
-            "tocsin_slots", "Slots of all workers; on the leader.", ["state"], registry=registry
+            "tocsin_slots", "Worker slots (leader only).", ["state"], registry=registry
         )
         self._skew = Gauge(
             "tocsin_clock_skew_seconds",
-            "The wall clock of a node less cluster time; of those that this node has measured.",
+            "Wall clock minus cluster time, for each node that this node has measured.",
             ["node"],
             registry=registry,
         )
         self._clock_known = gauge(
             "clock_known",
-            "0 on a leader that does not know the time, so that nothing fires; else 1.",
+            "0 on a leader that cannot fire jobs because cluster time is unknown, otherwise 1.",
         )
         self._oldest = gauge(
             "oldest_due_age_seconds",
-            "How long ago the run was due that is ready and was given to nobody; on the leader.",
+            "Time since the oldest ready, unassigned run was due (leader only).",
         )
 
     def start(self) -> None:
@@ -316,7 +316,7 @@ def _only_metrics(serve: Any) -> Any:
         if environ["PATH_INFO"].rstrip("/") == PATH:
             return serve(environ, start_response)
         start_response("404 Not Found", [("Content-Type", "text/plain; charset=utf-8")])
-        return [f"nothing is here; metrics are under {PATH}\n".encode()]
+        return [f"not found; metrics are at {PATH}\n".encode()]
 
     return application
 

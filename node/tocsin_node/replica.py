@@ -257,10 +257,14 @@ class Replica:
         """What it keeps may have missed something: it is told anew of all there is."""
         name = _name_of(listener)
         if listener in self._retold:  # it will be, or is being
-            log.error("%s raised at entry %d as well, which is a bug", name, index)
+            log.error("internal error: listener %s also failed at entry %d", name, index)
             return
         self.listener_errors += 1
-        log.exception("%s raised at entry %d, which is a bug; it is told all anew", name, index)
+        log.exception(
+            "internal error: listener %s failed at entry %d; resending the full state to it",
+            name,
+            index,
+        )
         if name in self.failing:
             return  # telling it all has not helped before
         self._retold[listener] = asyncio.get_running_loop().create_task(self._tell_anew(listener))
@@ -293,7 +297,9 @@ class Replica:
                 await asyncio.sleep(0)
         except Exception:
             self.failing[name] = self.state.index
-            log.exception("%s raised again; this node should not lead until it is restarted", name)
+            log.exception(
+                "listener %s failed again; this node should not lead until it is restarted", name
+            )
         finally:
             self._retold.pop(listener, None)
 
@@ -323,16 +329,18 @@ class Replica:
         if older:
             return Rejected(
                 Reason.SCHEMA_TOO_OLD,
-                f"this needs every member to understand schema {schema}, and {', '.join(older)} "
-                "does not: upgrade all nodes",
+                f"this request needs schema {schema}, which is not supported by "
+                f"{', '.join(older)}: upgrade all nodes",
             )
         unheard = [peer.id for peer in peers if peer.schema is None]
         why = (
-            f"{', '.join(unheard)} has not been heard of yet" if unheard else "that is being noted"
+            f"no version has been received from {', '.join(unheard)} yet"
+            if unheard
+            else "the upgrade is still being committed"
         )
         return Rejected(
             Reason.SCHEMA_UNCONFIRMED,
-            f"this needs every member to understand schema {schema}, and {why}; try again",
+            f"this request needs schema {schema} on every member, and {why}; try again",
         )
 
     async def execute_many(

@@ -181,6 +181,6 @@ async def _refuse_port_in_use(node_id: str, address: str) -> None:
 
 def _address_in_use(node_id: str, address: str) -> AddressInUse:
     return AddressInUse(
-        f"API address {address} of node {node_id} is in use by another process;"
-        " stop that one or give the node another api address in the configuration"
+        f"API address {address} of node {node_id} is in use by another process; stop that process "
+        "or change the node's api address in the cluster file"
     )

@@ -50,7 +50,7 @@ async def test_one_that_raises_once_is_told_all_anew(
         assert replica.listener_errors == 1
         assert not replica.failing
         (record,) = [each for each in caplog.records if each.name == "tocsin_node.replica"]
-        assert "Part raised at entry" in record.getMessage()
+        assert "Part failed at entry" in record.getMessage()
 
 
 async def test_one_that_goes_on_raising_makes_the_node_unfit(

@@ -125,5 +125,5 @@ async def test_the_command_line_drains_and_waits(
         finally:
             os.kill(two.pid, signal.SIGCONT)
         assert silent.returncode == 5, silent.stderr
-        assert "frozen or cut off" in silent.stderr
+        assert "frozen or disconnected" in silent.stderr
         assert two.wait(PATIENCE_S) == 0, "it reads what it was asked when it goes on"

@@ -379,7 +379,7 @@ async def test_a_worker_that_does_not_read_loses_its_session() -> None:
             worker.beat()
             await asyncio.sleep(0.003)
         await until(worker.call.done)
-        with pytest.raises(RequestError, match="does not read"):
+        with pytest.raises(RequestError, match="is not reading"):
             await worker.call
         assert node.dispatcher.workers() == []
 
@@ -601,7 +601,7 @@ def test_a_session_of_which_a_part_fails_ends_and_says_so(
             with pytest.raises(RequestError) as caught:
                 await worker.call
             assert caught.value.reason == "INTERNAL"
-            assert "failed, which is a bug" in caplog.text
+            assert "internal error while handling" in caplog.text
 
     play()
 

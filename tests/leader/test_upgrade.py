@@ -72,7 +72,7 @@ async def test_a_member_that_comes_up_with_the_newer_release_lets_it_be_used(
 async def test_a_command_that_not_all_understand_is_not_proposed() -> None:
     node = Node()
     node.engine.peers = [peer("n2", SCHEMA + 1), peer("n3", SCHEMA)]
-    with pytest.raises(Refused, match="n3 does not: upgrade all nodes") as caught:
+    with pytest.raises(Refused, match="not supported by n3: upgrade all nodes") as caught:
         await node.propose(OfTheNextRelease())
     assert caught.value.rejected.reason is Reason.SCHEMA_TOO_OLD
     assert node.engine.arrived == []

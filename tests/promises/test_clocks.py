@@ -143,7 +143,7 @@ async def test_without_an_agreed_time_nothing_fires_until_somebody_says_whose_cl
         leader = await bent.leader(client)
         assert (await client.cluster_status(leader)).clock_source == "none"
         past = datetime.now(UTC).replace(microsecond=0) - timedelta(minutes=1)
-        with pytest.raises(FailedPrecondition, match="cluster time is not known"):
+        with pytest.raises(FailedPrecondition, match="cluster time is unknown"):
             await client.create_job(Job(name="due", handler="shell", schedules=[At(past)]))
         shown = bent.tocsin("cluster", "status")
         assert (shown.returncode, "ALARM" in shown.stdout) == (8, True)

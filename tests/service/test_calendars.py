@@ -223,7 +223,7 @@ async def test_changing_a_calendar_plans_its_jobs_anew_and_says_how_far_it_is(on
     await store(one, crons=EVERYTHING)
     await reached(one)
     left = await get_job(one)
-    assert left.exclusion_note.startswith("nothing is left")
+    assert left.exclusion_note.startswith("no occurrences remain")
     assert left.finished
     assert not left.HasField("next_fire_time")
 
@@ -260,7 +260,7 @@ async def test_a_change_goes_on_under_the_next_leader(
     await asyncio.wait_for(halfway.wait(), DEADLINE_S)
     pending = await get_job(stubs, "j9")
     assert pending.exclusion_note == (
-        "it waits for the change of calendar default/days, which has reached 4 of 10 jobs"
+        "waiting for the change of calendar default/days, which has reached 4 of 10 jobs"
     )
     busy = pb.UpdateCalendarRequest(calendar=pb.Calendar(name="days"), request_id=rid())
     refused = await refusal(stubs.calendars.UpdateCalendar(busy))
@@ -272,7 +272,7 @@ async def test_a_change_goes_on_under_the_next_leader(
     stubs = three.stubs[await three.leader()]
     change = (await reached(stubs)).change
     assert (change.total_count, change.done_count) == (10, 10)
-    assert (await get_job(stubs, "j9")).exclusion_note.startswith("nothing is left")
+    assert (await get_job(stubs, "j9")).exclusion_note.startswith("no occurrences remain")
 
 
 async def test_a_preview_of_a_job_tells_what_is_skipped_and_what_is_moved(one: Stubs) -> None:
@@ -300,10 +300,10 @@ async def test_a_preview_warns_when_nothing_shown_will_run(one: Stubs) -> None:
         schedules=[job_pb2.Schedule(cron="0 2 * * *")], exclusions=["days"], after=friday, count=2
     )
     (warning,) = (await one.jobs.PreviewFireTimes(request)).warnings
-    assert warning.endswith("the next one that is not is 20261207T020000Z")
+    assert warning.endswith("the next allowed time is 20261207T020000Z")
     await store(one, crons=EVERYTHING)
     (warning,) = (await one.jobs.PreviewFireTimes(request)).warnings
-    assert warning.startswith("nothing is left")
+    assert warning.startswith("no occurrences remain")
     request.exclusions[:] = ["nobody"]
     assert (await refusal(one.jobs.PreviewFireTimes(request))).reason == "CALENDAR_NOT_FOUND"
 
@@ -322,7 +322,7 @@ async def test_a_calendar_to_try_need_not_be_stored(one: Stubs) -> None:
     everything = pb.PreviewCalendarRequest(calendar=pb.Calendar(crons=EVERYTHING))
     answer = await one.calendars.PreviewCalendar(everything)
     assert not answer.stretches[0].HasField("to_time")
-    assert "nothing is left" in answer.warnings[0]
+    assert "excludes all times" in answer.warnings[0]
     nothing = pb.PreviewCalendarRequest(calendar=pb.Calendar())
     assert "excludes nothing" in (await one.calendars.PreviewCalendar(nothing)).warnings[0]
     for bad in (

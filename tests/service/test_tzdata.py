@@ -266,7 +266,7 @@ async def test_a_new_leader_goes_on_with_an_update_and_who_is_not_reached_does_n
         done = await stubs.cluster.ApplyTzdata(cluster_pb2.ApplyTzdataRequest())
         assert not done.change.HasField("end_time")
         held = await get(stubs, "j3")
-        assert "waits for the change of tzdata" in held.exclusion_note
+        assert "waiting for the change of tzdata" in held.exclusion_note
         # An edit takes the step first, and plans by the new rules.
         edited = job("j4", **daily(now, WEST, 2, hours=5), priority=7)
         await stubs.jobs.UpdateJob(job_pb2.UpdateJobRequest(job=edited, request_id=rid()))

@@ -274,7 +274,7 @@ async def test_a_handler_that_does_not_end_stops_time_and_is_named() -> None:
         await c.serve(worker_of(blocks=blocks))
         await c.client.create_job(Job(name="a/b", handler="blocks"))
         await c.client.trigger("a/b", request_id="one")
-        with pytest.raises(Exception, match=r"handlers have not ended .* a/b/manual-one"):
+        with pytest.raises(Exception, match=r"handlers are still running .* a/b/manual-one"):
             await c.advance("1h")
         release.set()
         await c.advance("1h")
@@ -390,7 +390,7 @@ async def test_refusals_are_those_of_the_real_api() -> None:
             await c.client.create_job(Job(name="a/b", handler="h"))
         with pytest.raises(NotFound):
             await c.client.get_job("a/c")
-        with pytest.raises(ValueError, match="does not go back"):
+        with pytest.raises(ValueError, match="cannot move backwards"):
             await c.advance("2020-01-01T00:00:00Z")
         with pytest.raises(ValueError, match="nodes is 2"):
             Cluster.embedded(nodes=2)

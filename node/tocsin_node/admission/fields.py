@@ -42,15 +42,15 @@ NAME_ALLOWED = (
     "{namespace}/{job} or {job}, each 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit"
 )
 RUN_NAME_ALLOWED = (
-    "{namespace}/{job}/{run} or {job}/{run}, the last part as 20261129T070000Z, "
-    "manual-{request id}, after-{run before} or event-{log index}-{n}"
+    "{namespace}/{job}/{run} or {job}/{run}, where {run} is like 20261129T070000Z, "
+    "manual-{request id}, after-{upstream run} or event-{log index}-{n}"
 )
 _CALENDAR_ALLOWED = (
     "{namespace}/{calendar} or {calendar}, each 1 to 63 of a-z 0-9 . _ -, beginning with a letter "
     "or digit"
 )
 QUEUE_ALLOWED = "1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit"
-REQUEST_ID_ALLOWED = "1 to 64 of A-Z a-z 0-9 _ -; it makes a repeat of the request harmless"
+REQUEST_ID_ALLOWED = "1 to 64 of A-Z a-z 0-9 _ -; the id makes the request safe to retry"
 
 
 def job_name(text: str, field: str, faults: Violations) -> str:
@@ -134,7 +134,7 @@ def note(text: str, field: str, faults: Violations) -> str:
 
 def etag(value: int, field: str, faults: Violations) -> int:
     if value < 0:
-        faults.expected(field, value, "0, or the etag of the job as it was read")
+        faults.expected(field, value, "0, or the etag from an earlier read")
     return value
 
 
@@ -162,7 +162,7 @@ def duration_ms(value: Duration, field: str, faults: Violations, *, least: int, 
         faults.add(field, f"got seconds {seconds} and nanos {nanos}, allowed: {bounds}")
         return least
     if nanos % 1_000_000:
-        faults.add(field, f"got {nanos} ns beside the seconds, allowed: whole milliseconds")
+        faults.add(field, f"got a fractional part of {nanos} ns, allowed: whole milliseconds")
         return least
     length_ms = seconds * SECOND_MS + nanos // 1_000_000
     if not least <= length_ms <= most:
@@ -177,7 +177,7 @@ def time_ms(value: Timestamp, field: str, faults: Violations) -> int:
     if not TIMESTAMP_S_MIN <= seconds <= TIMESTAMP_S_MAX or not 0 <= nanos <= 999_999_999:
         faults.add(
             field,
-            f"got seconds {seconds} and nanos {nanos}, allowed: an instant of the years 1 to 9999",
+            f"got seconds {seconds} and nanos {nanos}, allowed: a time in the years 1 to 9999",
         )
         return 0
     return seconds * SECOND_MS + nanos // 1_000_000

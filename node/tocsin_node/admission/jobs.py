@@ -236,7 +236,7 @@ def on_excluded(value: int, names: Sequence[str], field: str, faults: Violations
         faults.expected(field, value, "ON_EXCLUDED_SKIP, ON_EXCLUDED_NEXT")
         return OnExcluded.SKIP
     if value and not names:
-        faults.add(field, "got a rule for excluded times, allowed: beside exclusions only")
+        faults.add(field, "got a rule for excluded times, allowed: only with exclusions")
     return _ON_EXCLUDED[value]
 
 
@@ -298,7 +298,7 @@ def _schedule(item: job_pb2.Schedule, field: str, faults: Violations) -> Schedul
         allowed = f"not before start_time, which is {utc_text(start_ms)}"
         faults.add(f"{field}.end_time", f"got {utc_text(end_ms)}, allowed: {allowed}")
     if kind != "cron" and (item.dst_gap or item.dst_fold):
-        faults.add(field, f"got a rule for clock changes beside {kind}, allowed: beside cron only")
+        faults.add(field, f"got a DST rule with {kind}, allowed: only with cron")
     if len(faults.found) > before:
         return None
     try:
@@ -385,7 +385,7 @@ def _priority(job: job_pb2.Job, field: str, faults: Violations) -> int:
 
 def _max_runs(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= MAX_RUNS_MAX:
-        faults.expected(field, value, f"1 to {MAX_RUNS_MAX}, or 0 for no end")
+        faults.expected(field, value, f"1 to {MAX_RUNS_MAX}, or 0 for no limit")
     return value
 
 
@@ -401,7 +401,7 @@ def _start_deadline(job: job_pb2.Job, field: str, faults: Violations) -> int | N
 
 def _concurrent(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= CONCURRENT_MAX:
-        faults.expected(field, value, f"1 to {CONCURRENT_MAX}, or 0 for any number")
+        faults.expected(field, value, f"1 to {CONCURRENT_MAX}, or 0 for no limit")
     return value
 
 
@@ -415,7 +415,7 @@ def _per_key(job: job_pb2.Job, field: str, faults: Violations) -> int:
     """One at a time, unless the job says otherwise; without a key there is nothing to count."""
     value = job.max_concurrent_per_key
     if value and not job.concurrency_key:
-        faults.expected(field, value, "nothing without a concurrency_key")
+        faults.expected(field, value, "only with a concurrency_key")
         return 0
     if not 0 <= value <= CONCURRENT_MAX:
         faults.expected(field, value, f"1 to {CONCURRENT_MAX}, or 0 for 1")
@@ -449,7 +449,10 @@ def _after(items: Collection[job_pb2.After], field: str, faults: Violations) -> 
         for number, item in enumerate(items)
     )
     if len({after.job for after in read}) < len(read):
-        faults.add(field, "got a job twice, allowed: each once; the condition any covers all ends")
+        faults.add(
+            field,
+            "got a job twice, allowed: each once; use the condition 'any' to match every outcome",
+        )
     return read
 
 
@@ -458,9 +461,11 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
         return None
     for name in ("schedules", "after"):
         if getattr(job, name):
-            faults.add(f"{field}.{name}", "got some, allowed: none beside notify")
+            faults.add(f"{field}.{name}", "got a value, allowed: none when notify is set")
     if job.must_succeed_within.seconds or job.must_succeed_within.nanos:
-        faults.add(f"{field}.must_succeed_within", "got a time, allowed: none beside notify")
+        faults.add(
+            f"{field}.must_succeed_within", "got a duration, allowed: none when notify is set"
+        )
     where = f"{field}.notify"
     kinds: list[EventKind] = []
     for number, kind in enumerate(job.notify.events[: len(_EVENT) + 1]):
@@ -508,7 +513,7 @@ def _labels(
             or not key.isprintable()
             or any(sign in key for sign in " =")
         ):
-            allowed = f"1 to {LABEL_CHARS_MAX} printable characters without blanks and ="
+            allowed = f"1 to {LABEL_CHARS_MAX} printable characters without spaces or ="
             faults.expected(f"{field} key", key, allowed)
         elif len(value) > LABEL_CHARS_MAX or not value.isprintable():
             allowed = f"at most {LABEL_CHARS_MAX} printable characters"

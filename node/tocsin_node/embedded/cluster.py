@@ -98,7 +98,7 @@ class EmbeddedCluster:
         """Returns when a leader serves."""
         self._thread.start()
         if not self._started.wait(START_WITHIN_S):
-            raise RuntimeError("the embedded cluster did not start; its log says why")
+            raise RuntimeError("the embedded cluster did not start; see its log")
         if self._fatal is not None:
             raise RuntimeError("the embedded cluster could not start") from self._fatal
 
@@ -148,8 +148,8 @@ class EmbeddedCluster:
         others = [node_id for node_id in self._log.up if node_id != killed]
         if len(self._config.nodes) > 1 and len(others) <= len(self._config.nodes) // 2:
             raise RuntimeError(
-                f"killing {killed} too would leave {len(others)} of {len(self._config.nodes)} "
-                "nodes, which is no majority: start one again first"
+                f"killing {killed} would leave {len(others)} of {len(self._config.nodes)} nodes "
+                "and no majority; restart a node first"
             )
         await self._kill(killed)
         if not others:
@@ -162,7 +162,9 @@ class EmbeddedCluster:
         if node_id in self._servers:
             raise ValueError(f"node {node_id} is running")
         if node_id not in self._config.node_ids:
-            raise ValueError(f"there is no node {node_id}, but {', '.join(self._config.node_ids)}")
+            raise ValueError(
+                f"there is no node {node_id}; the nodes are {', '.join(self._config.node_ids)}"
+            )
         self._start_node(node_id)
 
     async def expire_lease(self, run: str) -> None:
@@ -267,9 +269,9 @@ class EmbeddedCluster:
         if self._fatal is not None:
             raise RuntimeError("a node of the embedded cluster failed") from self._fatal
         if self._advance is not None:
-            raise RuntimeError("time is being advanced already: one at a time")
+            raise RuntimeError("another call is already advancing time")
         if to_ms < self.wall_ms():
-            raise ValueError("time does not go back")
+            raise ValueError("time cannot move backwards")
         done = self.loop.create_future()
         self._advance = _Advance((to_ms - self._base_ms) / 1_000, while_running, done)
         self._busy_since_ms = None
@@ -337,9 +339,9 @@ class EmbeddedCluster:
         elif now_ms - self._busy_since_ms > self._patience_s * 1_000:
             self._end_advance(
                 StillRunning(
-                    f"handlers have not ended after {self._patience_s:g} s, and time waits for "
-                    f"them: {', '.join(sorted(running))}. A handler that is to take time sleeps "
-                    "with Cluster.sleep; advance(..., while_running=True) waits for nobody"
+                    f"cannot advance time: handlers are still running after {self._patience_s:g} "
+                    f"s: {', '.join(sorted(running))}. Use Cluster.sleep in a handler that should "
+                    "take time, or advance(..., while_running=True) to skip waiting"
                 )
             )
         return True

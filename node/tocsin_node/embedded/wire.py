@@ -215,7 +215,7 @@ class _Stream:
 
     async def write(self, request: bytes) -> None:
         if self.call.done():
-            raise asyncio.InvalidStateError("the call is over")
+            raise asyncio.InvalidStateError("the call has ended")
         self.requests.put_nowait(request)
 
     async def done_writing(self) -> None:

@@ -164,7 +164,7 @@ class Leadership:
                 return
             except RaftError as error:
                 # Its outcome is open, and it does no harm twice.
-                log.warning("term %d could not begin: %s; trying again", term, error)
+                log.warning("could not begin term %d: %s; retrying", term, error)
                 await asyncio.sleep(BEGIN_RETRY_S)
         if self._elected_term != term:
             return

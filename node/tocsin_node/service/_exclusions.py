@@ -35,7 +35,7 @@ def note_of(state: State, job: Job) -> str:
     change = bulk.holding(state, job) if state.wide_active else None
     if change is not None:
         return (
-            f"it waits for the change of {change.kind} {change.subject}, which has reached "
+            f"waiting for the change of {change.kind} {change.subject}, which has reached "
             f"{change.done} of {change.total} jobs"
         )
     spec = job.template
@@ -48,15 +48,15 @@ def note_of(state: State, job: Job) -> str:
         )
         if next(times, None) is None:
             return ""
-        return "nothing is left: its calendars exclude every further time of its schedules"
+        return "no occurrences remain: the job's calendars exclude all future times"
     found = excluded(
         job.template.exclusions, state.calendars_of(job.template), job, job.next_time_ms
     )
     if found is None:
         return ""
     if found.moved_to_ms is None:
-        return f"its next times are all excluded as far as was looked ahead: {found.note}"
-    return f"its next time is moved: {found.note}"
+        return f"all occurrences in the lookahead period are excluded: {found.note}"
+    return f"the next occurrence is moved: {found.note}"
 
 
 def excluded(
@@ -82,7 +82,7 @@ def excluded(
         return Excluded(f"excluded by {reasons}: skipped", None)
     allowed_s = exclusion.next_allowed(time_s)
     if allowed_s is None:
-        return Excluded(f"excluded by {reasons}: skipped, as nothing is left to move it to", None)
+        return Excluded(f"excluded by {reasons}: skipped, because no later time is allowed", None)
     zone = load_zone(calendars[exclusion.why(time_s)[0][0]].time_zone)
     shown = local_text(zone, allowed_s)
     return Excluded(f"excluded by {reasons}: moved to {shown}", allowed_s * SECOND_MS)
@@ -109,8 +109,8 @@ def what_is_left(
         calendars=tuple(calendars),
     )
     if plan.next_time_ms is None:
-        return "nothing is left: the calendars exclude every further time"
+        return "no occurrences remain: the calendars exclude all future times"
     shown = utc_name(plan.next_time_ms)
     if excluded(names, calendars, policy, plan.next_time_ms) is not None:
         return f"all times shown are excluded, and so are those up to {shown} at least"
-    return f"all times shown are excluded; the next one that is not is {shown}"
+    return f"all times shown are excluded; the next allowed time is {shown}"

@@ -125,7 +125,10 @@ def _digest(parameters: tuple[str, ...]) -> bytes:
 
 
 def _not_a_token() -> RequestError:
-    message = "not the token of a page of this list: ask again without one, or with the same terms"
+    message = (
+        "not a valid token for this list; use the original parameters, or list again without "
+        "a token"
+    )
     return RequestError(
         "PAGE_TOKEN_INVALID",
         f"page_token: {message}",

@@ -71,14 +71,16 @@ class Sweeps:
         under_way = self._tasks.get(key.id)
         if under_way is None:
             if len(self._tasks) >= SWEEPS_MAX:
-                raise RequestError("OVERLOADED", f"{SWEEPS_MAX} wide changes are under way")
+                raise RequestError(
+                    "OVERLOADED", f"{SWEEPS_MAX} bulk operations are already in progress"
+                )
             task = asyncio.ensure_future(self._sweep(key, wide))
             self._tasks[key.id] = (key.digest, task)
             task.add_done_callback(lambda task: self._over(key.id, task))
         else:
             digest, task = under_way
             if digest != key.digest:
-                message = f"request id {key.id} was used for another request: choose another"
+                message = f"request id {key.id} was used for another request; use a new id"
                 raise RequestError("REQUEST_ID_REUSED", message)
         done, _ = await asyncio.wait({task}, timeout=min(ANSWER_WITHIN_S, timeout / 2))
         return task.result() if done else self._so_far(key)
@@ -139,4 +141,4 @@ class Sweeps:
     def _over(self, request_id: str, task: asyncio.Task[Sweep]) -> None:
         del self._tasks[request_id]
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.info("wide change %s stopped before its end: %s", request_id, error)
+            log.info("bulk operation %s was interrupted: %s", request_id, error)

@@ -146,8 +146,8 @@ class Tzdata:
         if release_order(database.release) < release_order(state.tzdata):
             raise RequestError(
                 "TZDATA_TOO_OLD",
-                f"the leader has tzdata {database.release}, and the cluster plans with "
-                f"{state.tzdata}; update it there, or move the leader to a node that has it",
+                f"the leader has tzdata {database.release}, but the cluster uses {state.tzdata}; "
+                "update tzdata on the leader, or transfer leadership to an up-to-date node",
             )
         pace, changed = self._slices.begin(), {}
         for key, release in list(state.zones.items()):

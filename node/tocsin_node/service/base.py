@@ -54,7 +54,7 @@ async def settled(decide: Callable[[], _T], replica: Replica, *, timeout: float)
         except planner.Backlog as behind:
             with contextlib.suppress(Refused):  # somebody else came first: look again
                 await replica.execute(behind.step, timeout=timeout)
-    raise RequestError("OVERLOADED", "too many occurrences are to be decided first; try again")
+    raise RequestError("OVERLOADED", "too many overdue occurrences must be processed first; retry")
 
 
 def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> list[_T]:
@@ -78,7 +78,7 @@ def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> 
         return answers
     begun = begun or bool(answers) or any(isinstance(each, OutcomeUnknown) for each in failed)
     if begun and isinstance(failed[0], RaftError):
-        raise OutcomeUnknown(f"a part may have been done, another was not: {failed[0]}")
+        raise OutcomeUnknown(f"the request may have been partly applied: {failed[0]}")
     raise failed[0]
 
 
@@ -123,7 +123,7 @@ class ServiceBase:
                 return decided.answer
             await self._replica.engine.read_barrier(timeout=context.timeout_s())
             is_current = True
-        raise RequestError("STALE_PLAN", "it changes too often to be changed now; try again")
+        raise RequestError("STALE_PLAN", "update conflicted with concurrent changes; retry")
 
     async def _reach(self, name: str, context: CallContext) -> None:
         """Takes the steps of wide changes that the job still waits for."""
@@ -167,7 +167,7 @@ class ServiceBase:
         if known is None:
             return None
         if known.digest != key.digest:
-            message = f"request id {key.id} was used for another request: choose another"
+            message = f"request id {key.id} was used for another request; use a new id"
             raise RequestError("REQUEST_ID_REUSED", message, detail={"subject": known.subject})
         return known.index
 

@@ -175,7 +175,9 @@ class CalendarService(ServiceBase):
         spec = calendar_spec(request.calendar, faults)
         name = calendar_name(request.name, "name", faults) if request.name else ""
         if bool(name) == request.HasField("calendar") and not faults.found:
-            faults.add("calendar", "give either a calendar to try or the name of a stored one")
+            faults.add(
+                "calendar", "specify either a calendar definition or the name of a stored calendar"
+            )
         after_ms = self._replica.clock.now_ms()
         if request.HasField("after"):
             after_ms = admission.time_ms(request.after, "after", faults)
@@ -207,13 +209,13 @@ class CalendarService(ServiceBase):
             _convert.put_time(stretch.from_time, from_s * SECOND_MS)
             stretch.rules.extend(rule for _, rule in exclusion.why(from_s))
             if to_s is None:
-                response.warnings.append("from then on it excludes everything: nothing is left")
+                response.warnings.append("the calendar excludes all times from then on")
                 break
             stretch.local_to = local_text(zone, to_s)
             _convert.put_time(stretch.to_time, to_s * SECOND_MS)
             time_s = to_s
         if not response.stretches:
-            response.warnings.append("it excludes nothing in the next ten years")
+            response.warnings.append("the calendar excludes nothing in the next ten years")
         return response
 
     def _by_rules(self, spec: CalendarSpec) -> CalendarSpec:
@@ -234,7 +236,7 @@ class CalendarService(ServiceBase):
         if isinstance(changed, calendar_pb2.Calendar):
             return changed
         if changed is None:
-            raise RequestError("CALENDAR_NOT_FOUND", "the calendar was deleted since it was stored")
+            raise RequestError("CALENDAR_NOT_FOUND", "the calendar has since been deleted")
         return shown(self._replica.state, cast("Calendar", changed))
 
 

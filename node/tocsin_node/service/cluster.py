@@ -134,14 +134,15 @@ class ClusterService:
         except MajorityDisagrees as agreed:
             raise RequestError(
                 "CLOCK_KNOWN",
-                f"the wall clocks of {agreed} agree, and they are a majority; set the others right",
+                f"a majority of wall clocks ({agreed}) already agree; correct the other clocks",
             ) from None
         except NotMeasured:
             raise RequestError(
                 "NODE_NOT_MEASURED",
-                f"the wall clock of {node_id} has not been measured lately; is it reachable?",
+                f"the wall clock of {node_id} has not been measured recently; check that the node "
+                "is reachable",
             ) from None
-        log.warning("the wall clock of node %s is taken for cluster time, as asked", node_id)
+        log.warning("using the wall clock of node %s as cluster time, as requested", node_id)
         await self._replica.execute(ClockBase(clock.source, node_id), reserved=True)
         response = cluster_pb2.TrustClockResponse()
         _convert.put_time(response.cluster_time, clock.now_ms())
@@ -209,7 +210,7 @@ class ClusterService:
                 continue
             if not peer.reachable:
                 reason = TransferReason.TARGET_NOT_REACHABLE
-                raise TransferFailed(reason, f"node {target_id} is not linked to the leader")
+                raise TransferFailed(reason, f"node {target_id} is not connected to the leader")
             lag = engine.last_index - (peer.match_index or 0)
             if lag > TRANSFER_LAG_MAX:
                 reason = TransferReason.TARGET_NOT_CAUGHT_UP
@@ -223,10 +224,10 @@ class ClusterService:
         """Writes the state to a file first: it is sent at the caller's pace, and changes on."""
         if self._backing_up:
             raise RequestError(
-                "OVERLOADED", "this node is making a backup already; ask another one"
+                "OVERLOADED", "a backup is already in progress on this node; try another node"
             )
         if self._replica.engine.disk_low:
-            raise DiskFull("there is no room for a backup on this node; ask another one")
+            raise DiskFull("not enough disk space for a backup on this node; try another node")
         self._backing_up = True
         file = self._folder / "snapshots" / f"backup-{secrets.token_hex(8)}.tmp"
         writing = asyncio.ensure_future(self._replica.engine.backup(file))
@@ -265,7 +266,7 @@ async def _parts(file: Path, index: int) -> AsyncIterator[cluster_pb2.StreamSnap
                 chunk=piece, total_bytes=total_bytes, applied_index=index
             )
     if sent != total_bytes:
-        raise SnapshotFailed(f"{sent} of {total_bytes} bytes could be read")
+        raise SnapshotFailed(f"could read only {sent} of {total_bytes} bytes")
     yield cluster_pb2.StreamSnapshotResponse(
         total_bytes=total_bytes, applied_index=index, sha256=checksum.digest()
     )

@@ -30,7 +30,7 @@ class FenceService(ServiceBase):
         resource = _resource(request.resource, faults)
         run = admission.run_name(request.run, "run", faults)
         if request.fencing_token < 1:
-            faults.expected("fencing_token", request.fencing_token, "the token of a grant")
+            faults.expected("fencing_token", request.fencing_token, "the fencing token of a lease")
         ttl_ms = TTL_MS_DEFAULT
         if request.HasField("ttl"):
             ttl_ms = admission.duration_ms(

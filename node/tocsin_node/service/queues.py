@@ -138,7 +138,7 @@ class QueueService(ServiceBase):
         if etag not in (0, current):
             raise RequestError(
                 "ETAG_MISMATCH",
-                f"the limits are at {current}",
+                f"the limits were changed; the current etag is {current}",
                 detail={"current_etag": str(current)},
             )
         wanted = ScopeLimits(
@@ -263,7 +263,7 @@ def _name(text: str, field: str, faults: Violations) -> str:
 def _limits(queue: queue_pb2.Queue, faults: Violations) -> _Limits:
     most = queue.max_concurrent_runs
     if not 0 <= most <= CONCURRENT_MAX:
-        allowed = f"1 to {CONCURRENT_MAX}, or 0 for any number"
+        allowed = f"1 to {CONCURRENT_MAX}, or 0 for no limit"
         faults.expected("queue.max_concurrent_runs", most, allowed)
     if not queue.HasField("rate_limit"):
         return _Limits(most, 0, SECOND_MS, 1)

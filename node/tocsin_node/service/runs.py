@@ -287,7 +287,8 @@ class RunService:
         faults.refuse_if_any()
         if len(self._watches) >= WATCHES_MAX:
             raise RequestError(
-                "OVERLOADED", f"this node serves {WATCHES_MAX} watches; ask another one"
+                "OVERLOADED",
+                f"this node is at its limit of {WATCHES_MAX} watches; try another node",
             )
         self._refuse_undone(request.from_revision)
         watch = _Watch(parent, wanted, request.from_revision, asyncio.Event())
@@ -302,20 +303,20 @@ class RunService:
         """A restore undoes changes, which no watch from before it would hear of."""
         state, incarnation = self._replica.state, self._replica.engine.cluster_incarnation
         if incarnation not in ("", state.incarnation):
-            raise RequestError(
-                "LEADER_NOT_READY", "the restored cluster has not begun yet; try again"
-            )
+            raise RequestError("LEADER_NOT_READY", "the restored cluster is not ready yet; retry")
         if state.restored is not None and 0 < revision < state.restored.index:
             raise RequestError(
                 "REVISION_COMPACTED",
-                "the cluster was restored from a backup since: list, then watch from there",
+                "the cluster was restored from a backup after this revision; list runs, then "
+                "watch from the new revision",
                 detail={"oldest_revision": str(state.restored.index)},
             )
         if 0 < revision < state.feed.dropped_revision:
             # What was dropped may have ended, or begun, without this watch having heard of it.
             raise RequestError(
                 "REVISION_COMPACTED",
-                "runs that changed since are no longer kept: list, then watch from there",
+                "changes since this revision are no longer kept; list runs, then watch from the "
+                "new revision",
                 detail={"oldest_revision": str(state.feed.dropped_revision)},
             )
 
@@ -343,7 +344,7 @@ class RunService:
                 sent_ms = clock.elapsed_ms()
             elif await _is_set_within(watch.changed, (HEARTBEAT_MS - silent_ms) / 1_000):
                 await asyncio.sleep(COALESCE_S)
-        raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another one")
+        raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another node")
 
     async def _news(self, watch: _Watch) -> AsyncIterator[run_pb2.WatchRunsResponse]:
         """The next piece of what changed since the watch's revision, oldest change first.
@@ -467,10 +468,12 @@ def _names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
     """The names that a change is asked for; none where it has a filter."""
     if request.filter:
         if request.names:
-            faults.add("filter", "give either names or a filter")
+            faults.add("filter", "specify either names or a filter")
         return ()
     if request.parent:
-        faults.add("parent", "got a parent without a filter; the filter * stands for all of it")
+        faults.add(
+            "parent", "got a parent without a filter; use the filter * to match all its runs"
+        )
     most = admission.CANCEL_NAMES_MAX
     if not 1 <= len(request.names) <= most:
         faults.add("names", f"got {len(request.names)} names, allowed: 1 to {most}, or a filter")
@@ -500,12 +503,13 @@ def _item(name: str, refused: Reason | None) -> run_pb2.ItemResult:
 def _item_status(name: str, reason: Reason) -> Any:
     messages = {
         Reason.RUN_NOT_FOUND: f"no run {name}",
-        Reason.RUN_FINISHED: f"run {name} has ended already",
-        Reason.RUN_NOT_ENDED: f"run {name} has not ended; only what has ended can be retried",
-        Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it once more",
-        Reason.RUN_LAPSED: f"run {name} was ended by its start deadline, and its occurrence is "
-        "recorded as skipped; trigger its job instead",
-        Reason.QUOTA_EXCEEDED: f"run {name} stays as it is: too many runs wait already",
+        Reason.RUN_FINISHED: f"run {name} has already ended",
+        Reason.RUN_NOT_ENDED: f"run {name} has not ended, so it cannot be retried",
+        Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it again",
+        Reason.RUN_LAPSED: f"run {name} missed its start deadline, and its occurrence is "
+        "recorded as "
+        "skipped; trigger its job instead",
+        Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",
     }
     rejected = Rejected(reason, messages.get(reason, str(reason)), {"run": name})
     return status.to_status(status.of_rejected(rejected))

@@ -190,23 +190,22 @@ def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None
     if isinstance(error, OutcomeUnknown):
         return RequestError(
             "OUTCOME_UNKNOWN",
-            f"it is not known whether the request took effect ({error}); repeat it under the same "
-            "request id",
+            f"the request may have taken effect ({error}); retry with the same request id",
             detail={"request_id": request_id},
         )
     if isinstance(error, Overloaded):
-        return RequestError("OVERLOADED", f"nothing was done: {error}; try again later")
+        return RequestError("OVERLOADED", f"request not applied: {error}; try again later")
     if isinstance(error, DiskFull):
-        return RequestError("DISK_FULL", f"nothing was done: {error}")
+        return RequestError("DISK_FULL", f"request not applied: {error}")
     if isinstance(error, OperationTooLarge):
         detail = {"limit_bytes": str(error.limit_bytes)}
         return RequestError("PAYLOAD_TOO_LARGE", str(error), detail=detail)
     if isinstance(error, TransferFailed):
         return RequestError(_TRANSFER_REASONS[error.reason], str(error))
     if isinstance(error, SnapshotFailed):
-        return RequestError("BACKUP_FAILED", f"no backup was made: {error}")
+        return RequestError("BACKUP_FAILED", f"backup failed: {error}")
     if isinstance(error, EngineStopped):
-        return RequestError("SHUTTING_DOWN", "this node is stopping; ask another one")
+        return RequestError("SHUTTING_DOWN", "this node is stopping; try another node")
     return None
 
 
@@ -225,7 +224,7 @@ def internal(error: Exception, *, method: str) -> RequestError:
     logger.error("error %s in %s", error_id, method, exc_info=error)
     return RequestError(
         "INTERNAL",
-        f"internal error {error_id}; the node's log says more under this id",
+        f"internal error {error_id}; search the node's log for this id",
         detail={"error_id": error_id},
     )
 

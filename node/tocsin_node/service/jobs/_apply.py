@@ -107,16 +107,20 @@ class Reader:
         """
         names, payloads, written = columns.names, columns.payloads, list(columns.definitions)
         if len(columns.places) != len(names):
-            raise refuse_field("columns.places", len(columns.places), f"{len(names)}, as names")
+            raise refuse_field(
+                "columns.places", len(columns.places), f"{len(names)} (one per name)"
+            )
         if len(payloads) not in (0, len(names)):
-            raise refuse_field("columns.payloads", len(payloads), f"none or {len(names)}, as names")
+            raise refuse_field(
+                "columns.payloads", len(payloads), f"none or {len(names)} (one per name)"
+            )
         if names and not 0 <= min(columns.places) <= max(columns.places) < len(written):
-            allowed = f"places of {len(written)} definitions"
+            allowed = f"indexes into the {len(written)} definitions"
             raise refuse_field("columns.places", max(columns.places), allowed)
         # A definition may have to be read for each of its jobs, as if there was a message for it.
         read_bytes = sum(len(written[place]) for place in columns.places)
         if read_bytes > MESSAGE_BYTES_MAX:
-            allowed = f"{MESSAGE_BYTES_MAX} bytes, each counted for every job that has it"
+            allowed = f"{MESSAGE_BYTES_MAX} bytes, counting a definition once per job that uses it"
             raise refuse_field("columns.definitions", f"{read_bytes} bytes", allowed)
         shapes = [self._known.get(each) for each in written]
         each = zip(names, columns.places, payloads or [b""] * len(names), strict=True)
@@ -273,7 +277,7 @@ def _outcome(name: str, mark: str, result: Result | None, refused: RequestError 
         return Outcome(refusal=status.of_rejected(result))
     if refused is not None and refused.reason == mark:
         return Outcome(refusal=refused)
-    message = f"job {name} was refused when this was first asked"
+    message = f"job {name} was rejected when this request was first sent"
     return Outcome(refusal=RequestError(mark, message, detail={"job": name}))
 
 

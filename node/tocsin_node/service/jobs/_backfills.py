@@ -41,11 +41,11 @@ class Backfills(ServiceBase):
         from_ms = admission.time_ms(request.from_time, "from_time", faults)
         to_ms = None
         if not request.HasField("from_time"):
-            faults.add("from_time", "got nothing, allowed: the first instant to run")
+            faults.add("from_time", "got nothing, allowed: the start time of the backfill")
         if request.HasField("to_time"):
             to_ms = admission.time_ms(request.to_time, "to_time", faults)
             if to_ms < from_ms and not faults.found:
-                faults.add("to_time", "got an instant before from_time")
+                faults.add("to_time", "got a time before from_time")
         at_once = request.max_concurrent_runs or AT_ONCE_DEFAULT
         if not 1 <= at_once <= rules.AT_ONCE_MAX:
             allowed = f"1 to {rules.AT_ONCE_MAX}"
@@ -139,7 +139,7 @@ class Backfills(ServiceBase):
         for number, (_, _, allowed) in enumerate(found):
             total += allowed
             if total > TOTAL_MAX or number > LOOKED_AT_MAX:
-                message = f"more than {TOTAL_MAX} occurrences; backfill a shorter time"
+                message = f"more than {TOTAL_MAX} occurrences; backfill a shorter period"
                 raise admission.refuse_field("to_time", message, "fewer")
             if number % 100 == 0:
                 await pace.look()

@@ -69,7 +69,7 @@ class Triggers(ServiceBase):
         admission.request_id(request.request_id, faults)
         triggers = request.triggers
         if not 1 <= len(triggers) <= TRIGGERS_MAX:
-            faults.expected("triggers", f"{len(triggers)} of them", f"1 to {TRIGGERS_MAX}")
+            faults.expected("triggers", f"{len(triggers)} triggers", f"1 to {TRIGGERS_MAX}")
         faults.refuse_if_any()
         ids = [each.request_id or f"{request.request_id}-{at}" for at, each in enumerate(triggers)]
         parts = await asyncio.gather(
@@ -129,7 +129,9 @@ class Triggers(ServiceBase):
         if self._closed:
             raise _stopping()
         if len(self._streams) >= STREAMS_MAX:
-            raise RequestError("OVERLOADED", f"this node has {STREAMS_MAX} streams of triggers")
+            raise RequestError(
+                "OVERLOADED", f"this node is at its limit of {STREAMS_MAX} trigger streams"
+            )
 
     async def _take(
         self,
@@ -142,7 +144,7 @@ class Triggers(ServiceBase):
         await self._fresh(False, context)  # only a leader goes on
         async for request in requests:
             if not 1 <= len(request.triggers) <= PART_TRIGGERS:
-                count = f"{len(request.triggers)} of them"
+                count = f"{len(request.triggers)} triggers"
                 raise refuse_field("triggers", count, f"1 to {PART_TRIGGERS}")
             if len(answers) >= UNANSWERED_MAX:
                 await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
@@ -259,14 +261,14 @@ class Triggers(ServiceBase):
 
 
 def _stopping() -> RequestError:
-    return RequestError("SHUTTING_DOWN", "this node is stopping; go on at another one")
+    return RequestError("SHUTTING_DOWN", "this node is stopping; try another node")
 
 
 def _over(answers: set[asyncio.Task[None]], answer: asyncio.Task[None]) -> None:
     answers.discard(answer)
     if not answer.cancelled() and (error := answer.exception()) is not None:
         # The stream ends, and its caller repeats.
-        log.info("an answer could not be sent: %s", error)
+        log.info("could not send a trigger response: %s", error)
 
 
 def _fields(start: int, end: int) -> list[str]:

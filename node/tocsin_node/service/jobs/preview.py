@@ -37,9 +37,9 @@ class JobPreview(ServiceBase):
         tried = admission.schedules(request.schedules, "schedules", faults)
         name = admission.job_name(request.name, "name", faults) if request.name else ""
         if not (name or request.schedules or faults.found):
-            faults.add("schedules", "give schedules to try or the name of a stored job")
+            faults.add("schedules", "specify schedules or the name of a stored job")
         if name and not request.schedules and (request.exclusions or request.on_excluded):
-            faults.add("exclusions", "got calendars beside a stored job, which has its own")
+            faults.add("exclusions", "cannot be set for a stored job, which uses its own calendars")
         exclusions = admission.exclusions(
             request.exclusions, "", "exclusions", faults, strict=False
         )

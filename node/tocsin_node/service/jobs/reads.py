@@ -225,7 +225,7 @@ class JobReads(ServiceBase):
         name = admission.job_name(request.name, "name", faults)
         time_ms, local = 0, None
         if request.HasField("time") == bool(request.local_time):
-            faults.add("time", "give either an instant or a local time")
+            faults.add("time", "specify either time or local_time")
         elif request.local_time:
             local = local_time(request.local_time, "local_time", faults)
         else:

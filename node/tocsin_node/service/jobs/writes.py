@@ -131,7 +131,7 @@ class JobWrites(ServiceBase):
         admission.request_id(request.request_id, faults)
         count, by_column = len(request.jobs), len(request.columns.names)
         if count and by_column:
-            faults.add("columns", "a request has either jobs or columns")
+            faults.add("columns", "specify either jobs or columns, not both")
         elif not 1 <= count + by_column <= _apply.JOBS_MAX:
             allowed = f"1 to {_apply.JOBS_MAX}"
             faults.add("jobs", f"got {count + by_column} jobs, allowed: {allowed}")
@@ -326,14 +326,14 @@ class JobWrites(ServiceBase):
         if not self._replica.clock.is_known:
             raise RequestError(
                 "CLOCK_UNKNOWN",
-                "cluster time is not known yet, so nothing can be planned; tocsin cluster status "
-                "says why, and tocsin cluster clock trust NODE ends it",
+                "cannot schedule jobs while cluster time is unknown; see tocsin cluster status "
+                "for the cause, or choose a clock with tocsin cluster clock trust NODE",
             )
         if any(map(planner.needs_zones, specs)) and not self._may_plan_zones():
             raise RequestError(
                 "TZDATA_TOO_OLD",
-                "the leader's time zone database is older than the one that the cluster plans "
-                f"with ({self._replica.state.tzdata}); update it on that node",
+                "the leader's time zone database is older than the cluster's "
+                f"({self._replica.state.tzdata}); update tzdata on the leader",
             )
         return self._replica.clock.now_ms()
 
@@ -391,7 +391,8 @@ def _check_etag(job: Job, etag: int) -> None:
     if etag and etag != job.version:
         raise RequestError(
             "ETAG_MISMATCH",
-            f"job {job.name} was changed since its etag {etag} was read; it is at {job.version}",
+            f"job {job.name} was changed since its etag {etag} was read; the current etag is "
+            f"{job.version}",
             detail={"current_etag": str(job.version), "job": job.name},
         )
 
@@ -420,8 +421,8 @@ def _refuse_past_deadlines(name: str, spec: JobSpec, now_ms: int) -> None:
             raise refuse_field(
                 f"job.schedules[{number}].at",
                 f"{utc_name(each.at_time_ms)}, {late_s} s ago",
-                f"a time at most start_deadline ({spec.start_deadline_ms // 1_000} s) in the past, "
-                "since a run of it could not start any more",
+                f"a time at most start_deadline ({spec.start_deadline_ms // 1_000} s) in the "
+                "past; an older run could never start",
             )
 
 

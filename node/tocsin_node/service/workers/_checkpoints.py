@@ -69,7 +69,9 @@ class Checkpoints:
             key = item.lease.run, item.lease.fencing_token
             self._open[key] = _Open(frame.seq, item.lease, item.data)
         if len(self._open) > OPEN_MAX:
-            raise RequestError("OVERLOADED", f"checkpoints of more than {OPEN_MAX} leases wait")
+            raise RequestError(
+                "OVERLOADED", f"more than {OPEN_MAX} leases have pending checkpoints"
+            )
         self._came.set()
 
     def stop(self) -> None:
@@ -92,7 +94,7 @@ class Checkpoints:
         try:
             results = await self._replica.execute_many(commands)
         except RaftError as error:
-            log.info("checkpoints of %s are open: %s", self._name(), error)
+            log.info("could not confirm checkpoints from worker %s: %s", self._name(), error)
             # What came meanwhile takes their places. Should one of these be in the log after all,
             # what is proposed from now on comes after it.
             self._open = batch | self._open
@@ -128,7 +130,7 @@ class Checkpoints:
                 results.append(Rejected(Reason.RUN_NOT_FOUND, f"no run {name}"))
             elif run.lease is None or run.lease.token != token:
                 current = {"current_token": str(run.last_token)}
-                results.append(Rejected(Reason.FENCED, f"the lease on {name} is over", current))
+                results.append(Rejected(Reason.FENCED, f"the lease on {name} has ended", current))
             else:
                 continue
             over.append(one)

@@ -78,20 +78,19 @@ async def drained(
     except TimeoutError:
         raise RequestError(
             "WORKER_SILENT",
-            f"worker {worker_id} was asked to drain and has not said that it does: it is frozen or "
-            "cut off; asking again does no harm",
+            f"worker {worker_id} did not acknowledge the drain request and may be frozen or "
+            "disconnected; it is safe to retry",
         ) from None
     finally:
         dispatcher.session_watchers.discard(changed)
     if not answered:
         if clock.elapsed_ms() - dispatcher.begun_ms < RETURN_WITHIN_MS:
             raise RequestError(
-                "LEADER_NOT_READY", "this node leads anew: its workers are returning"
+                "LEADER_NOT_READY",
+                "this node just became leader and workers are still reconnecting",
             )
         detail = {"worker": worker_id}
-        raise RequestError(
-            "WORKER_NOT_FOUND", f"no worker {worker_id} has a session", detail=detail
-        )
+        raise RequestError("WORKER_NOT_FOUND", f"no worker {worker_id} is connected", detail=detail)
     return [info for info in answered.values() if info is not None]
 
 

@@ -44,8 +44,8 @@ def session_of(hello: worker_pb2.Hello, *, outlet: Outlet, now_ms: int) -> Sessi
     if len(hello.held) > HELD_MAX:
         faults.expected("hello.held", f"{len(hello.held)} leases", f"at most {HELD_MAX}")
     elif not all(1 <= len(lease.run) <= RUN_NAME_LENGTH_MAX for lease in hello.held):
-        allowed = f"runs of 1 to {RUN_NAME_LENGTH_MAX} characters"
-        faults.expected("hello.held", "another one", allowed)
+        allowed = f"run names of 1 to {RUN_NAME_LENGTH_MAX} characters"
+        faults.expected("hello.held", "an empty or overlong run name", allowed)
     if hello.sdk:
         check_name(faults, "hello.sdk", hello.sdk)
     _check_labels(faults, hello.labels)

@@ -155,8 +155,9 @@ def _command_of(item: worker_pb2.Completions.Item, *, result_bytes_max: int) -> 
                 token,
                 AttemptOutcome.FAILED,
                 error_kind="result-too-large",
-                error_message=f"the result has {len(item.result)} bytes, allowed are "
-                f"{result_bytes_max}; the handler itself had succeeded",
+                error_message=f"the handler succeeded, but its result has "
+                f"{len(item.result)} bytes and "
+                f"the limit is {result_bytes_max}",
                 retryable=False,
             )
         return Complete(run, token, AttemptOutcome.SUCCEEDED, result=item.result)
@@ -173,7 +174,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, result_bytes_max: int) -> 
     if kind == "cancelled":
         return Complete(run, token, AttemptOutcome.CANCELLED)
     if kind == "released":
-        return Release(run, token, "its worker gave it back unstarted")
+        return Release(run, token, "the worker released the run before starting it")
     raise refuse_field("completions.items.outcome", None, "result, error, cancelled or released")
 
 

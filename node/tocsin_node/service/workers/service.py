@@ -46,7 +46,9 @@ class WorkerService:
             await context.write(self.redirect())
             return
         if self._streams >= SESSIONS_MAX:
-            raise RequestError("OVERLOADED", f"this node has {SESSIONS_MAX} worker sessions")
+            raise RequestError(
+                "OVERLOADED", f"this node is at its limit of {SESSIONS_MAX} worker sessions"
+            )
         self._streams += 1
         try:
             await SessionStream(self, request_iterator, context).run()
@@ -92,7 +94,7 @@ class WorkerService:
         check_name(faults, "worker_id", request.worker_id)
         if request.instance_id:
             check_name(faults, "instance_id", request.instance_id)
-        reason = request.reason or "somebody asked for it"
+        reason = request.reason or "drain requested"
         if len(reason) > DRAIN_REASON_LENGTH_MAX or not reason.isprintable():
             allowed = f"at most {DRAIN_REASON_LENGTH_MAX} printable characters"
             faults.expected("reason", reason, allowed)

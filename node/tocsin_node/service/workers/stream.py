@@ -126,7 +126,7 @@ class SessionStream:
                 self._read(),
                 self._guarded(self._acknowledge(), "heartbeats"),
                 self._guarded(self._checkpoints.write(), "checkpoints"),
-                self._guarded(self._beat(), "the pulse"),
+                self._guarded(self._beat(), "keepalives"),
             )
         ]
         try:
@@ -135,7 +135,7 @@ class SessionStream:
             if not self._was_cut or self._handler is None:
                 raise  # the worker went, or the server is stopping
             self._handler.uncancel()
-            self._refusal = RequestError("OVERLOADED", "the worker does not read what it is sent")
+            self._refusal = RequestError("OVERLOADED", "the worker is not reading its stream")
         finally:
             self._end()
             if self._cut_off is not None:
@@ -153,7 +153,7 @@ class SessionStream:
         try:
             await work
         except Exception as error:
-            log.exception("%s of worker %s failed, which is a bug", what, self._name())
+            log.exception("internal error while handling %s of worker %s", what, self._name())
             self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
 
     def _name(self) -> str:
@@ -218,7 +218,7 @@ class SessionStream:
 
     def _cut(self) -> None:
         """A handler that still writes by now waits for a worker that does not read."""
-        log.info("worker %s does not read; its session is cut off", self._name())
+        log.info("worker %s is not reading its stream; closing its session", self._name())
         if self._handler is not None:
             self._was_cut = True
             self._handler.cancel()
@@ -235,7 +235,7 @@ class SessionStream:
             if self._reads:
                 self._silent_pulses += 1
             if self._silent_pulses >= SILENT_PULSES_MAX:
-                log.info("worker %s is silent; its session ends", self._name())
+                log.info("worker %s is not responding; closing its session", self._name())
                 self._end()
             elif self._session is not None:
                 if self._silent_pulses >= QUIET_PULSES_MAX:
@@ -289,7 +289,7 @@ class SessionStream:
                     first = await anext(frames)
             except TimeoutError:
                 raise RequestError(
-                    "FIELD_INVALID", "no Hello came; it is the first frame"
+                    "FIELD_INVALID", "no Hello received; it must be the first frame"
                 ) from None
             await self._greet(first)
             async for frame in frames:
@@ -305,7 +305,7 @@ class SessionStream:
             self.redirect()
         except Exception as error:
             if not self._ended:
-                log.exception("a session's frame could not be taken in, which is a bug")
+                log.exception("internal error while handling a worker's frame")
                 self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
         finally:
             self._end()
@@ -317,7 +317,10 @@ class SessionStream:
         session = session_of(hello, outlet=self, now_ms=service.replica.clock.now_ms())
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # What it holds is of the cluster as it was before a restore: all of it is over.
-            log.warning("worker %s is of another incarnation; it starts anew", hello.worker_id)
+            log.warning(
+                "worker %s last connected to another cluster incarnation; discarding its leases",
+                hello.worker_id,
+            )
             spoken_for = [False] * len(hello.held)
         else:
             spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
@@ -341,7 +344,7 @@ class SessionStream:
         named = {(lease.run, lease.fencing_token) for lease in hello.held}
         held = self._service.dispatcher.held_by(hello.instance_id)
         unknown = [
-            Release(run, token, "its worker process came back without it")
+            Release(run, token, "the worker reconnected without this lease")
             for run, token in held.items()
             if (run, token) not in named
         ]
@@ -447,7 +450,7 @@ class SessionStream:
             except RaftError as error:
                 # Unacknowledged, so the worker counts on nothing; the session is redirected if
                 # this node no longer leads, and has other heartbeats coming if it does.
-                log.info("heartbeats of %s are not acknowledged: %s", self._name(), error)
+                log.info("could not acknowledge heartbeats from worker %s: %s", self._name(), error)
                 continue
             for heard in waiting:
                 self._send(_Frame(heartbeat_ack=self._heartbeat_ack(heard)))
@@ -475,7 +478,7 @@ class SessionStream:
         except RequestError as refusal:
             self._end(refusal)
         except Exception as error:
-            log.exception("reports could not be taken in, which is a bug")
+            log.exception("internal error while handling a worker's reports")
             self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
 
     async def _propose_reports(self, completions: worker_pb2.Completions) -> list[Result]:
@@ -496,7 +499,11 @@ class SessionStream:
                 except OperationTooLarge as error:
                     raise RequestError("PAYLOAD_TOO_LARGE", str(error)) from error
                 except RaftError as error:
-                    log.info("reports of %s are open: %s", self._name(), error)
+                    log.info(
+                        "could not confirm reports from worker %s: %s; retrying",
+                        self._name(),
+                        error,
+                    )
                     await asyncio.sleep(RETRY_S)
         except BaseException:
             # A sealed lease is renewed by nobody, so its end must not go with the session.
