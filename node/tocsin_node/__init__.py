@@ -17,4 +17,5 @@ raft/                the replicated log: engine, transport, storage
 schedule/            cron expressions, intervals, calendars and time zones
 config, certs        the cluster file; TLS certificates
 clock/, gc_tuning    host and cluster time; garbage collector settings
+alarms, ports        conditions that need an operator; choosing free ports
 """
