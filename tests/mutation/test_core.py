@@ -15,7 +15,7 @@ from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
 from tests.properties.test_usual import play as play_twins
 from tocsin_node.core import machine
-from tocsin_node.core.fastpath import transitions, usual
+from tocsin_node.core.fastpath import firing, usual
 from tocsin_node.core.rules import (
     alerts,
     checks,
@@ -30,6 +30,7 @@ from tocsin_node.core.rules import (
 )
 from tocsin_node.core.store import history, keys
 from tocsin_node.core.store import runs as run_store
+from tocsin_node.core.store.leases import end_runs
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.state import State
@@ -522,7 +523,7 @@ MUTATIONS = (
             ),
             (
                 "one has the ledger of another",
-                transitions.begin_herds,
+                firing.begin_herds,
                 "job.phase is not before",
                 "before is None",
             ),
@@ -541,7 +542,7 @@ MUTATIONS = (
                 "state.changed_runs[name] = run",
                 "state.changed_runs.setdefault(name, run)",
             ),
-            ("too many are kept", transitions.end_runs, "is_deep or herd.depth > most", "False"),
+            ("too many are kept", end_runs, "is_deep or herd.depth > most", "False"),
         )
     ),
 )

@@ -23,7 +23,7 @@ from tests.planning import test_backfill
 from tests.support.machine import Machine
 from tests.worker import test_lease
 from tocsin.worker._lease import LeaseTable
-from tocsin_node.core.fastpath import transitions
+from tocsin_node.core.fastpath import firing
 from tocsin_node.core.rules import backfill
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
@@ -164,7 +164,7 @@ MUTATIONS = (
     ),
     Mutation(
         "jobs that fire together go on with the ledger of one",
-        transitions.begin_herds,
+        firing.begin_herds,
         "after.ledger.epoch != SHARED",
         "False",
         noticed_by=lambda: (

@@ -137,18 +137,19 @@ def test_no_collection_goes_through_the_references_that_a_snapshot_copies() -> N
 
 async def test_no_collection_goes_through_names_of_which_there_may_be_a_million() -> None:
     """While jobs are loaded hardly anything else is made: so a list that grows long stays young."""
+    others = _looked_through("default/0", "r1")  # of other tests; kept alive, so ids stay unique
     node = Node()
     noon = Schedule(ScheduleKind.CRON, cron="0 12 * * *")
     for number in range(100):
         await node.create(f"default/{number}", schedules=(noon,))
     assert len(node.state.due.jobs(2**60, 100)) == 100
-    assert _looked_through("default/0", "r1") == []
+    assert _looked_through("default/0", "r1").keys() <= others.keys()
     node.replica.restore(capture(node.state).chunks())()
     assert len(node.replica.state.due.jobs(2**60, 100)) == 100
-    assert _looked_through("default/0", "r1") == []
+    assert _looked_through("default/0", "r1").keys() <= others.keys()
 
 
-def _looked_through(*firsts: str) -> list[object]:
-    """Long lists that begin with one of these, and that a collection would go through."""
+def _looked_through(*firsts: str) -> dict[int, object]:
+    """By id, long lists that begin with one of these, and that a collection would go through."""
     found = [each for each in gc.get_objects() if type(each) in (list, deque)]
-    return [each[:2] for each in found if len(each) >= 100 and each[0] in firsts]
+    return {id(each): each for each in found if len(each) >= 100 and each[0] in firsts}

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from msgspec.structs import replace
 
 from tocsin_node.core.batch import Fires, Grants, Successes
-from tocsin_node.core.fastpath.transitions import begin_herds, begin_runs, end_runs, hold_runs
+from tocsin_node.core.fastpath.firing import begin_herds, begin_runs
 from tocsin_node.core.model import (
     Job,
     Lease,
@@ -32,6 +32,7 @@ from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.occurrences import beginning
 from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.herd import Herd, Needs
+from tocsin_node.core.store.leases import end_runs, hold_runs
 from tocsin_node.core.store.runs import close_book, find_book
 from tocsin_node.core.store.state import State
 

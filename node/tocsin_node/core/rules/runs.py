@@ -27,7 +27,6 @@ from tocsin_node.core.command import (
     SaveCheckpoint,
     SweepRuns,
 )
-from tocsin_node.core.fastpath.transitions import end_runs, hold_runs
 from tocsin_node.core.model import AttemptOutcome, Lease, Outcome, Request, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications
@@ -36,6 +35,7 @@ from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
+from tocsin_node.core.store.leases import end_runs, hold_runs
 from tocsin_node.core.store.runs import book_of, put_run, retain, retire_run
 from tocsin_node.core.store.state import State
 

@@ -1,8 +1,8 @@
 """The replicated state, with the indexes that answer the leader's questions quickly.
 
 State holds the fields, lookups and simple setters. Changes that affect several indexes are
-functions in jobs.py, runs.py, history.py and keys.py. Only machine.py and the code it calls change
-replicated data. Indexes are never replicated; snapshot.py rebuilds them.
+functions in jobs.py, leases.py, runs.py, history.py and keys.py. Only machine.py and the code it
+calls change replicated data. Indexes are never replicated; snapshot.py rebuilds them.
 Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
 """
 
