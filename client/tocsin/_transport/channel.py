@@ -455,7 +455,8 @@ class Pool:
 
     def _learn_from(self, node: str, *sources: Any) -> None:
         for source in sources:
-            found = dict(source or ())
+            # Before grpcio 1.80, Metadata.keys() yields pairs, so dict(source) raises KeyError.
+            found = dict(iter(source or ()))
             if leader_id := found.get(_LEADER_ID):
                 self.learn(_text(leader_id), _text(found.get(_LEADER_ADDRESS, "")))
                 return
