@@ -1,0 +1,23 @@
+"""`make check-oldest` installs exactly the lowest versions that the package allows."""
+
+import tomllib
+
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from tests.support.released import ROOT
+
+
+def versions(lines, operator):
+    return {
+        each.name.lower(): [Version(s.version) for s in each.specifier if s.operator == operator]
+        for each in map(Requirement, lines)
+    }
+
+
+def test_the_oldest_lock_pins_every_client_dependency_at_its_lower_bound():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lines = (ROOT / "proto/oldest.lock").read_text().splitlines()
+    locked = versions((line for line in lines if not line.startswith("#")), "==")
+    bounds = versions(project["dependencies"], ">=")
+    assert {name: locked.get(name) for name in bounds} == bounds
