@@ -332,7 +332,8 @@ class SchedulerConfig(_Section):
     )
     misfire: Literal["latest", "all", "skip"] = Field(
         default="latest",
-        description="Policy for misfires: one run covers them all, each one runs, or none runs.",
+        description="Policy for misfires: one run covers them all, each one fires subject to "
+        "`overlap`, or none runs.",
     )
     overlap: Literal["queue_one", "queue_all", "skip", "allow", "cancel_running"] = Field(
         default="queue_one",

@@ -190,7 +190,8 @@ ATTRIBUTE_FIELDS = (
     Field(
         "misfire",
         Choice(MisfirePolicy),
-        "Policy for occurrences that are later than --misfire-grace.",
+        "Policy for occurrences that are later than --misfire-grace. To run each one "
+        "separately, use all with --overlap queue_all or allow.",
         attribute="misfire_policy",
         default="latest",
     ),
