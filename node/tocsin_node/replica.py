@@ -22,7 +22,7 @@ from tocsin_node.clock import ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.core import machine
 from tocsin_node.core.batch import Group, pack, size, unpack
-from tocsin_node.core.command import Command
+from tocsin_node.core.command import SCHEMA, Command, schema_needed
 from tocsin_node.core.model import Run, Scope, Stage
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
@@ -356,7 +356,8 @@ class Replica:
 
         Also Refused, and nothing is proposed, if not every member is known to understand them.
         """
-        newest = max((one.schema for one in batch if not isinstance(one, Group)), default=0)
+        needed = schema_needed if self.state.schema < SCHEMA else attrgetter("schema")
+        newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)
         if newest > self.state.schema:
             raise Refused(self._not_understood(newest))
         answers = await self.engine.propose_many(pack(batch), timeout=timeout, reserved=reserved)

@@ -26,6 +26,7 @@ from tocsin_node.core.command import (
     decode,
     encode,
 )
+from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import AttemptOutcome
 
 MARK = b"\xc1"  # means nothing in msgpack, and never will
@@ -193,7 +194,7 @@ def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes]) -
             end += 1
         if end - at > 1 or isinstance(command, Group):
             if alone:
-                groups.append(_encoder.encode((0, alone)))
+                groups.append(_encoder.encode((0, trimmed(alone))))
                 alone = []
             groups.append(
                 written.get(id(command)) or _encoder.encode(_group(command, commands[at:end]))
@@ -202,7 +203,7 @@ def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes]) -
             alone.append(command)
         at = end
     if alone:
-        groups.append(_encoder.encode((0, alone)))
+        groups.append(_encoder.encode((0, trimmed(alone))))
     count = len(groups)
     header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
     return MARK + header + b"".join(groups)

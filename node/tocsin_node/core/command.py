@@ -13,6 +13,7 @@ from typing import ClassVar
 
 import msgspec
 
+from tocsin_node.core.compat import required_schema, trimmed
 from tocsin_node.core.model import (
     SECOND_MS,
     AttemptOutcome,
@@ -26,7 +27,7 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 
-SCHEMA = 4  # of the commands and records that this release understands; see Command
+SCHEMA = 5  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
 
 
@@ -571,7 +572,7 @@ AnyCommand = (
 
 def _schema_of(spec: JobSpec) -> int:
     """An older release would read the definition without the subscription, and go its own way."""
-    return Command.schema if spec.notify is None else NOTIFY_SCHEMA
+    return max(required_schema(spec), Command.schema if spec.notify is None else NOTIFY_SCHEMA)
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -580,7 +581,7 @@ _spec_decoder = msgspec.msgpack.Decoder(JobSpec)
 
 
 def encode(command: Command) -> bytes:
-    return _encoder.encode(command)
+    return _encoder.encode(trimmed(command))
 
 
 def decode(data: bytes) -> AnyCommand:
@@ -603,12 +604,19 @@ def decode(data: bytes) -> AnyCommand:
 
 def encode_definition(spec: JobSpec) -> bytes:
     """For `CreateJobs`: equal definitions give equal bytes, by which they are known again."""
-    return _encoder.encode(spec)
+    return _encoder.encode(trimmed(spec))
 
 
 def decode_definition(data: bytes) -> JobSpec:
     """Reads what `encode_definition` wrote; raises msgspec.DecodeError."""
     return _spec_decoder.decode(data)
+
+
+def schema_needed(command: Command) -> int:
+    """The schema that the cluster must use before this command may be proposed."""
+    if isinstance(command, CreateJobs):
+        return max([command.schema, *map(_schema_of, map(decode_definition, command.definitions))])
+    return max(command.schema, required_schema(command))
 
 
 def check_schema(command: Command) -> None:
@@ -622,4 +630,4 @@ def check_schema(command: Command) -> None:
 
 def digest(*parts: object) -> bytes:
     """Fingerprint of a request's body, to tell its repeat from another body under the same id."""
-    return hashlib.blake2b(_encoder.encode(parts), digest_size=16).digest()
+    return hashlib.blake2b(_encoder.encode(trimmed(parts)), digest_size=16).digest()

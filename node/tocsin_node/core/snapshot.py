@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.command import SCHEMA
+from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import (
     FINAL_STATES,
     AlertState,
@@ -48,6 +49,7 @@ from tocsin_node.core.store.runs import close_books, index_run, new_book
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
+OLDEST_SNAPSHOT_VERSION = 5  # the first released one; never raise it
 SNAPSHOT_VERSION = 5
 FORM = 7  # of the bytes that equal states give: more may change in them than what can be read
 CHUNK_BYTES = 1024 * 1024  # a chunk with more is split, unless it is a single row
@@ -96,15 +98,10 @@ class Captured:
         self._jobs = _Rows(state.jobs.values())
         self._versions = _Rows(state.versions, state.versions.each())
         self._runs = _Rows(state.runs.values())
-        self._finished = _Rows(chain.from_iterable(state.finished.pieces()))
         self._requests = _Rows(state.requests, state.requests.values())
-        self._terms = _Rows(state.terms)
-        self._fences = _Rows(state.fences.values())
-        self._gates = _Rows(state.gates.values())
-        self._wide = _Rows(state.wide.values())
-        self._failing = _Rows(state.failing, state.failing.values())
-        self._dropped_events = _Rows(state.dropped_events.values())
+        self._tables = {table.name: _Rows(table.rows(state)) for table in _TABLES}
         all_rows = [rows for rows in vars(self).values() if isinstance(rows, _Rows)]
+        all_rows += self._tables.values()
         self._copying = chain.from_iterable(rows.copy(on_copied) for rows in all_rows)
 
     def copy_on(self) -> bool:
@@ -122,38 +119,57 @@ class Captured:
         Each dict is written in its own order, which follows from the log alone. So nothing is
         sorted, and no step holds the interpreter for longer than it takes to encode a piece.
         """
-        yield msgspec.msgpack.encode(self._head)
+        yield self._encode(self._head)
         rules = ((*named, data) for named, data in self._zone_rules.all())
-        yield from _encode_all("zone_rules", rules)
-        yield from _encode_all("zones", self._zones.all())
-        yield from _encode_all("calendars", self._calendars.singles())
+        yield from self._encode_all("zone_rules", rules)
+        yield from self._encode_all("zones", self._zones.all())
+        yield from self._encode_all("calendars", self._calendars.singles())
         versions = ((*key, spec) for key, spec in self._calendar_versions.all())
-        yield from _encode_all("calendar_versions", versions)
+        yield from self._encode_all("calendar_versions", versions)
         past = ((*key, version.spec) for key, version in self._versions.all())
-        yield from _encode_all("versions", past)  # before ledgers that name them
+        yield from self._encode_all("versions", past)  # before ledgers that name them
         templates = _Templates()
         for (jobs,) in self._jobs.pieces():
-            yield from _encode_all("templates", templates.add(jobs))  # before jobs that have them
-            yield from _encode_rows("jobs", jobs, templates.columns_of)
+            yield from self._encode_all(
+                "templates", templates.add(jobs)
+            )  # before jobs that have them
+            yield from self._encode_rows("jobs", jobs, templates.columns_of)
             ledgers = [(job.name, job.ledger) for job in jobs if job.ledger is not None]
             rows = ((name, one.floor_ms, one.ranges, one.spans) for name, one in ledgers)
-            yield from _encode_all("ledger", rows)
+            yield from self._encode_all("ledger", rows)
         for ids, requests in self._requests.pieces():
-            yield from _encode_rows("requests", list(zip(ids, requests, strict=True)), _requests_of)
+            yield from self._encode_rows(
+                "requests", list(zip(ids, requests, strict=True)), _requests_of
+            )
         for (runs,) in self._runs.pieces():
-            yield from _encode_rows("runs", runs, _runs_of)
-        sections: list[tuple[str, Iterable[object]]] = [
-            ("finished", self._finished.singles()),
-            ("terms", self._terms.singles()),
-            ("fences", self._fences.singles()),
-            ("gates", self._gates.singles()),
-            ("wide", self._wide.singles()),
-            ("failing", self._failing.all()),
-            ("dropped_events", self._dropped_events.singles()),
-        ]
-        for name, all_rows in sections:
-            yield from _encode_all(name, all_rows)
-        yield msgspec.msgpack.encode(("end", []))
+            yield from self._encode_rows("runs", runs, _runs_of)
+        for name, table in self._tables.items():
+            yield from self._encode_all(name, table.singles())
+        yield self._encode(("end", []))
+
+    def _encode(self, value: object) -> bytes:
+        """Encodes as the cluster's schema does, so that older members compute the same digest."""
+        schema = self._head.schema
+        return msgspec.msgpack.encode(trimmed(value, schema) if schema < SCHEMA else value)
+
+    def _encode_all(self, name: str, rows: Iterable[object]) -> Iterator[bytes]:
+        remaining = iter(rows)
+        while piece := list(islice(remaining, CHUNK_ROWS)):
+            yield from self._encode_rows(name, piece)
+
+    def _encode_rows(
+        self,
+        name: str,
+        rows: Sequence[_T],
+        form: Callable[[Sequence[_T]], object] = lambda rows: rows,
+    ) -> Iterator[bytes]:
+        chunk = self._encode((name, form(rows)))
+        if len(chunk) <= CHUNK_BYTES or len(rows) == 1:
+            yield chunk
+            return
+        middle = len(rows) // 2
+        yield from self._encode_rows(name, rows[:middle], form)
+        yield from self._encode_rows(name, rows[middle:], form)
 
 
 class _Rows:
@@ -370,24 +386,6 @@ class _Section(Record, frozen=True):
     rows: msgspec.Raw
 
 
-def _encode_all(name: str, rows: Iterable[object]) -> Iterator[bytes]:
-    remaining = iter(rows)
-    while piece := list(islice(remaining, CHUNK_ROWS)):
-        yield from _encode_rows(name, piece)
-
-
-def _encode_rows(
-    name: str, rows: Sequence[_T], form: Callable[[Sequence[_T]], object] = lambda rows: rows
-) -> Iterator[bytes]:
-    chunk = msgspec.msgpack.encode((name, form(rows)))
-    if len(chunk) <= CHUNK_BYTES or len(rows) == 1:
-        yield chunk
-        return
-    middle = len(rows) // 2
-    yield from _encode_rows(name, rows[:middle], form)
-    yield from _encode_rows(name, rows[middle:], form)
-
-
 def capture(state: State) -> Captured:
     """All of a state at once, in some 20 ms for a million records."""
     captured = Captured(state)
@@ -409,7 +407,7 @@ def restore_chunks(
     """
     remaining = iter(chunks)
     head = msgspec.msgpack.decode(next(remaining, b""), type=_Head)
-    if head.snapshot_version != SNAPSHOT_VERSION:
+    if not OLDEST_SNAPSHOT_VERSION <= head.snapshot_version <= SNAPSHOT_VERSION:
         raise msgspec.DecodeError(
             f"the snapshot has version {head.snapshot_version}, but this release reads version "
             f"{SNAPSHOT_VERSION}; run the release that wrote it"
@@ -669,22 +667,38 @@ def _loader(row_type: Any, load: Callable[[State, Any], None]) -> _Loader:
     return _bulk_loader(row_type, load_all)
 
 
+class _Table(NamedTuple):
+    """A section of immutable rows. An empty one is not written, so older nodes never see it."""
+
+    name: str
+    row_type: Any
+    rows: Callable[[State], Iterable[Any]]  # in an order that follows from the log
+    load: Callable[[State, Any], None]  # one row
+
+
+# Written after jobs and runs, in this order. Append new sections.
+_TABLES = (
+    _Table(
+        "finished", str, lambda state: chain.from_iterable(state.finished.pieces()), _load_finished
+    ),
+    _Table("terms", Term, lambda state: state.terms, _load_term),
+    _Table("fences", Fence, lambda state: state.fences.values(), _load_fence),
+    _Table("gates", ScopeLimits, lambda state: state.gates.values(), _load_gate),
+    _Table("wide", BulkOperation, lambda state: state.wide.values(), _load_wide),
+    _Table("failing", tuple[str, int], lambda state: state.failing.items(), _load_failing),
+    _Table("dropped_events", Dropped, lambda state: state.dropped_events.values(), _load_dropped),
+)
+
 _LOADERS: dict[str, _Loader] = {
+    **{table.name: _loader(table.row_type, table.load) for table in _TABLES},
     "templates": _bulk_loader(JobSpec, _load_templates),
     "jobs": (msgspec.msgpack.Decoder(_Jobs).decode, _load_jobs),
     "versions": _loader(tuple[str, int, JobSpec], _load_version),
     "ledger": _bulk_loader(_Ledger, _load_ledgers),
     "runs": (msgspec.msgpack.Decoder(_Runs).decode, _load_runs),
-    "finished": _loader(str, _load_finished),
     "requests": (msgspec.msgpack.Decoder(_Requests).decode, _load_requests),
-    "terms": _loader(Term, _load_term),
-    "fences": _loader(Fence, _load_fence),
-    "gates": _loader(ScopeLimits, _load_gate),
     "calendars": _loader(Calendar, _load_calendar),
     "calendar_versions": _loader(tuple[str, int, CalendarSpec], _load_calendar_version),
-    "wide": _loader(BulkOperation, _load_wide),
     "zone_rules": _loader(tuple[str, str, bytes], _load_zone_rules),
     "zones": _loader(tuple[str, str], _load_zone),
-    "failing": _loader(tuple[str, int], _load_failing),
-    "dropped_events": _loader(Dropped, _load_dropped),
 }
