@@ -1,9 +1,13 @@
-"""Bytes on disk that change while nobody looks: each change is named at the start, or harmless.
+"""Seeded damage to one file of a node that holds the only reachable copy of the newest entries.
 
-One group writes for a while and stops. Then, again and again, its folders are copied, one bit of
-one file of one node is flipped, or the file is torn (cut short, or a run of sectors is zero), and
-all nodes are started on the copies. Either the node with the damage refuses to start and names the
-file, or the group serves, and every node holds everything that was acknowledged.
+Three nodes write. One stops, and the other two acknowledge more writes. Their folders are copied
+while they run, as a kill would leave them. Each trial damages one file of one of the two, and
+starts that node with the lagging one while the other holder stays down. Half of the trials also put
+back an earlier watermark, as a power failure can. The outcome must be one of:
+
+- refused: the node does not start and names the file; after it rejoins, all nodes have every write;
+- harmless: the two nodes elect a leader that has every write;
+- exception: writes are lost to damage that docs/internals/storage.md lists as undetectable.
 """
 
 from __future__ import annotations
@@ -12,100 +16,152 @@ import asyncio
 import random
 import shutil
 from collections import Counter
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from tests.support.raft import FAST, Cluster
-from tocsin_node.raft.engine import JournalDamaged, SnapshotDamaged
+from tocsin_node.raft.errors import NotLeader, OutcomeUnknown, StartRefused
+from tocsin_node.raft.storage.journal import _MARK_BYTES, _MARK_OFFSET
+from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
 
-KEYS = 400
+KINDS = ("flip", "truncate", "zero", "delete")
+TRIALS_PER_HISTORY = 20
 SECTOR_BYTES = 512
-SMALL = {
-    "segment_bytes": 64 * 1024,
-    "snapshot_every_entries": 60,
-    "disk_reserve_bytes": 64 * 1024,
-}
+OPTIONS = replace(FAST, segment_bytes=16 * 1024, snapshot_every_entries=40, disk_reserve_bytes=4096)
 
 
-async def damage_many(folder: Path, *, times: int, seed: int) -> dict[str, Any]:
-    """Damages as often as said; a table of what came of it. AssertionError: harm was done."""
-    chance = random.Random(seed)
-    whole = _group(folder / "whole")
-    acknowledged = await _write(whole)
-    outcomes: Counter[str] = Counter()
+@dataclass
+class History:
+    """Undamaged folders. n3 lags; `outdated` is n2's watermark from a few writes before the end."""
+
+    folder: Path
+    acknowledged: dict[str, str]
+    outdated: Watermark
+
+
+async def damage_many(folder: Path, *, times: int, seed: int) -> Counter[str]:
+    """Counts the outcomes. Raises AssertionError if a write is lost outside the exception."""
+    rng = random.Random(seed)
+    outcomes = Counter(refused=0, harmless=0, exception=0)
     for number in range(times):
-        copy = _group(folder / "copy")
-        copy.peers = whole.peers
-        shutil.copytree(whole.folder, copy.folder)
-        node_id = chance.choice(sorted(whole.peers))
-        file = chance.choice(_files(copy.folder / node_id))
-        what = _damage(file, chance)
+        if number % TRIALS_PER_HISTORY == 0:
+            history = await _write_history(folder / f"history{number}", rng)
+        group = Cluster(folder / "trial", 3, OPTIONS)
+        shutil.copytree(history.folder, group.folder)
+        data = group.folder / "n2"
+        power_failed = rng.random() < 0.5
+        if power_failed:
+            (data / "journal" / WATERMARK_NAME).write_bytes(history.outdated.encode())
+        last = max(data.glob("journal/*.seg"))
+        files = sorted(path for path in data.rglob("*") if path.is_file())
+        file = last if rng.random() < 1 / 3 else rng.choice(files)
+        kind = KINDS[number % len(KINDS)]
+        original = file.read_bytes()
+        at = _damage(file, kind, rng)
+        print(f"seed {seed}, trial {number}: {kind} {file.name} at {at}, {power_failed=}", end=": ")
         try:
-            outcomes[
-                f"{file.suffix} {what}: {await _judge(copy, node_id, file, acknowledged)}"
-            ] += 1
-        except BaseException as error:
-            error.add_note(f"seed {seed}, damage {number}: {what} in {file.relative_to(folder)}")
-            raise
+            outcome = await _restart(group, file, history.acknowledged)
         finally:
-            await copy.stop()
-            shutil.rmtree(copy.folder)
-    return {"seed": seed, "damages": times, **dict(sorted(outcomes.items()))}
+            await group.stop()
+        print(outcome)
+        if outcome == "lost":
+            assert (power_failed, file) == (True, last)
+            assert kind == "zero" or (kind == "truncate" and _record_starts(original, at))
+            assert at >= history.outdated.synced_bytes
+            outcome = "exception"
+        outcomes[outcome] += 1
+        shutil.rmtree(group.folder)
+    return outcomes
 
 
-def _group(folder: Path) -> Cluster:
-    return Cluster(folder, 3, replace(FAST, **SMALL))
+async def _write_history(folder: Path, rng: random.Random) -> History:
+    group = Cluster(folder / "live", 3, OPTIONS)
+    acknowledged: dict[str, str] = {}
+    marks = []
 
-
-async def _write(group: Cluster) -> dict[str, str]:
-    await group.start()
-    leader = await group.leader()
-    acknowledged = {}
-    for number in range(KEYS):
-        key, value = f"k{number % 50}", f"{number}" + "x" * 1_000
-        await leader.engine.propose(f"{key}={value}".encode())
+    async def write() -> None:
+        key, value = f"k{len(acknowledged)}", "x" * rng.randint(1, 1_000)
+        await _propose(group, key, value)
         acknowledged[key] = value
-    await group.until(lambda: all(m.values == acknowledged for m in group.members.values()))
-    await group.stop()
-    return acknowledged
+        await group.until(lambda: all(_is_idle(m, acknowledged) for m in group.members.values()))
+
+    await group.start()
+    try:
+        for _ in range(rng.randint(20, 150)):
+            await write()
+        await group.stop("n3")
+        for _ in range(rng.randint(3, 12)):
+            await write()
+            marks.append(group.members["n2"].engine._journal.watermark.value)
+        shutil.copytree(
+            group.folder, folder / "killed", ignore=shutil.ignore_patterns("*.json.tmp")
+        )
+    finally:
+        await group.stop()
+    # The first watermark of a segment is synced, so a power failure goes no further back.
+    outdated = next(mark for mark in marks if mark.segment == marks[-1].segment)
+    return History(folder / "killed", acknowledged, outdated)
 
 
-def _files(folder: Path) -> list[Path]:
-    return sorted([*(folder / "journal").glob("*.seg"), *(folder / "snapshots").glob("*.snap")])
+def _record_starts(segment: bytes, at: int) -> bool:
+    return segment.startswith(_MARK_BYTES, at + _MARK_OFFSET)
 
 
-def _damage(file: Path, chance: random.Random) -> str:
-    content = bytearray(file.read_bytes())
-    kind = chance.choice(("flip", "flip", "cut", "zero"))
-    at = chance.randrange(len(content))
+def _is_idle(member, values: dict[str, str]) -> bool:
+    snapshots = member.engine._snapshots
+    return member.values == values and not (snapshots._busy or snapshots._aside_count)
+
+
+async def _propose(group: Cluster, key: str, value: str):
+    """Writes through whichever node leads, and returns that member."""
+    while True:
+        leader = await group.leader()
+        try:
+            await leader.engine.propose(f"{key}={value}".encode())
+        except (NotLeader, OutcomeUnknown):
+            await asyncio.sleep(0.01)
+        else:
+            return leader
+
+
+def _damage(file: Path, kind: str, rng: random.Random) -> int:
+    """Damages the used part of a file; returns the first offset affected."""
+    content = bytearray(file.read_bytes() or b"\0")
+    at = int(rng.random() * len(content.rstrip(b"\0")))
+    if kind == "delete":
+        file.unlink()
+        return 0
     if kind == "flip":
-        content[at] ^= 1 << chance.randrange(8)
-    elif kind == "cut":
+        content[at] ^= 1 << rng.randrange(8)
+    elif kind == "truncate":
+        at = rng.choice((0, at, at, at))
         del content[at:]
     else:
         at -= at % SECTOR_BYTES
-        end = min(len(content), at + SECTOR_BYTES * chance.randint(1, 8))
+        end = min(len(content), at + SECTOR_BYTES * rng.choice((1, 8, 1_000)))
         content[at:end] = bytes(end - at)
     file.write_bytes(content)
-    return kind
+    return at
 
 
-async def _judge(group: Cluster, damaged: str, file: Path, acknowledged: dict[str, str]) -> str:
-    others = [node_id for node_id in group.peers if node_id != damaged]
-    await group.start(*others)
-    verdict = "harmless"
-    member = group.make(damaged)
+async def _restart(group: Cluster, file: Path, acknowledged: dict[str, str]) -> str:
+    expected = acknowledged | {"after": "restart"}
     try:
-        await member.engine.start()
-        group.members[damaged] = member
-    except (JournalDamaged, SnapshotDamaged) as error:
-        verdict = "refused, and named"
-        if str(error.path.parent) != str(file.parent):
-            raise AssertionError(f"{file} is damaged, but {error.path} is named") from error
-    await (await group.leader()).engine.propose(b"after=all")
-    expected = acknowledged | {"after": "all"}
+        await group.start("n3", "n2")
+    except StartRefused as error:
+        refusal = str(error)
+    else:
+        leader = await _propose(group, "after", "restart")
+        return "harmless" if leader.values == expected else "lost"
+    # A gap in the journal is reported at the segment that follows it.
+    gap = {".seg": str(file.parent), ".snap": "a snapshot file is missing"}
+    assert file.name in refusal or gap.get(file.suffix, file.name) in refusal, refusal
+    assert "tocsin node --node n2 --rejoin" in refusal
+    shutil.rmtree(group.folder / "n2")
+    rejoined = group.members["n2"] = group.make("n2", rejoin=True)
+    await rejoined.engine.start()
+    await group.start("n1")
+    await _propose(group, "after", "restart")
     await group.until(lambda: all(m.values == expected for m in group.members.values()))
-    assert not any(m.fatal for m in group.members.values())
-    await asyncio.sleep(0)
-    return verdict
+    await group.until(lambda: rejoined.engine.has_vote)
+    return "refused"

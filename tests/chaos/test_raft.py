@@ -17,7 +17,7 @@ import pytest
 from tests.chaos import raft_damage, raft_group
 
 KILLS = int(os.environ.get("TOCSIN_KILLS", "100"))
-DAMAGES = int(os.environ.get("TOCSIN_DAMAGES", "100"))
+DAMAGES = int(os.environ.get("TOCSIN_DAMAGES", "200"))
 CUTS = int(os.environ.get("TOCSIN_CUTS", "20"))
 
 
@@ -41,7 +41,7 @@ def test_no_kill_loses_what_was_acknowledged(tmp_path: Path, size: int) -> None:
     assert table["kills"] >= KILLS
 
 
-async def test_every_damage_is_named_or_harmless(tmp_path: Path) -> None:
+async def test_damage_to_one_file_loses_no_acknowledged_write(tmp_path: Path) -> None:
     show("damage", await raft_damage.damage_many(tmp_path, times=DAMAGES, seed=seed()))
 
 
