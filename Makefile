@@ -48,10 +48,13 @@ check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 	@diff -r -x __pycache__ -x __init__.py build/stubs/tocsin/v1 client/tocsin/v1 \
 	  || { echo 'stubs are not what proto/ says: run make proto' >&2; exit 1; }
 
-# Beside .venv, which has the newest versions: the package and its stubs import on the oldest ones.
-check-oldest: .tools/oldest/.installed
-	PYTHONPATH=client .tools/oldest/bin/python -W error -c \
-	  'from tocsin.v1 import cluster_pb2_grpc, fence_pb2_grpc, job_pb2_grpc, queue_pb2_grpc, run_pb2_grpc, worker_pb2_grpc'
+# The client, the CLI and workers, with every dependency at its lower bound, against a real node.
+check-oldest: .venv/.installed .tools/oldest/.installed
+	rm -rf build/oldest
+	$(BIN)/python -m hatchling build --target wheel --directory build/oldest
+	.tools/oldest/bin/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
+	.tools/oldest/bin/python -m pip check
+	$(BIN)/python -m scripts.check_oldest .tools/oldest/bin/python
 
 proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## generate the stubs again
 	scripts/generate_stubs.sh client
