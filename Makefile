@@ -10,7 +10,7 @@ PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up test mutation check check-format check-lint check-types check-stubs check-oldest \
-        proto proto-released bench bench-peers chaos clean
+        docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -29,7 +29,13 @@ test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k leas
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
 
-check: check-format check-lint check-types check-stubs check-oldest ## format, lint, types, stubs
+check: check-format check-lint check-types check-stubs check-oldest check-docs ## format, lint, types, stubs, docs
+
+docs: .venv/.installed ## regenerate the CLI and configuration references
+	$(BIN)/python scripts/generate_reference.py docs/reference
+
+check-docs: .venv/.installed
+	$(BIN)/python scripts/generate_reference.py docs/reference --check
 
 check-format: .venv/.installed
 	$(BIN)/ruff format --check .
