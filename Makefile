@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test mutation check check-format check-lint check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -26,10 +26,14 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/mutation $(SIDE_BY_SIDE) $(ARGS)
 
+FAST_TESTS := admission cli client clock config core crontab leader planning protos schedule test_architecture.py
+test-fast: .venv/.installed ## run the quick unit tests: about a minute
+	$(BIN)/python -m pytest $(addprefix tests/,$(FAST_TESTS)) -q $(SIDE_BY_SIDE) $(ARGS)
+
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
 
-check: check-format check-lint check-types check-stubs check-oldest check-docs ## format, lint, types, stubs, docs
+check: check-format check-lint check-imports check-types check-stubs check-oldest check-docs ## format, lint, types, stubs, docs
 
 docs: .venv/.installed ## regenerate the CLI and configuration references
 	$(BIN)/python scripts/generate_reference.py docs/reference
@@ -42,6 +46,9 @@ check-format: .venv/.installed
 
 check-lint: .venv/.installed
 	$(BIN)/ruff check .
+
+check-imports: .venv/.installed
+	$(BIN)/lint-imports --no-cache
 
 check-types: .venv/.installed
 	$(BIN)/mypy
