@@ -195,6 +195,14 @@ class Handover:
         faster = [node for node in self._core.members.peers if node.id in slow.faster]
         target = next(filter(self._is_heir, faster), None)
         if target is not None and len(faster) >= self._core.members.quorum:
+            if slow.stuck:
+                logger.error(
+                    "%s steps down: a disk sync has not finished in %.0f s",
+                    member.node_id, slow.sync_s,
+                )  # fmt: skip
+                self._core.step_down()
+                self._core.hand_over_to(target)
+                return
             # The entry in flight, the new term, the vote and its watermark each take a sync.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
             leave = self._leave_to_another([reason], target.id, timeout)

@@ -14,14 +14,19 @@ SLOW_SYNC_S = 0.5
 SUSTAINED_SYNCS = 3
 SUSTAINED_S = 5.0
 FASTER_FACTOR = 4
+STUCK_S = 10.0
 
 
 @dataclass(frozen=True)
 class Slowness:
-    """The leader's latest sync time, and the peers that were faster in all of the last syncs."""
+    """The leader's latest sync time, and the peers that were faster in all of the last syncs.
+
+    `stuck` means that the sync has not returned yet, so a transfer could not finish either.
+    """
 
     sync_s: float
     faster: frozenset[str]
+    stuck: bool = False
 
 
 @dataclass
@@ -29,6 +34,9 @@ class _Sample:
     index: int
     start_s: float
     ack_s: dict[str, float] = field(default_factory=dict)
+
+    def faster_than(self, sync_s: float) -> frozenset[str]:
+        return frozenset(peer for peer, s in self.ack_s.items() if s * FASTER_FACTOR <= sync_s)
 
 
 class SlowDiskDetector:
@@ -50,7 +58,7 @@ class SlowDiskDetector:
         self._faster.clear()
 
     def observe(self, now_s: float, *, last_index: int, durable_index: int) -> Slowness | None:
-        """To be called often. Returns a result when a sync ends during sustained slowness."""
+        """To be called often. Returns a result if slowness is sustained or a sync is stuck."""
         if self._sample is None:
             if last_index == self._sampled_index:
                 return None
@@ -60,6 +68,8 @@ class SlowDiskDetector:
         if durable_index < sample.index:
             for peer in self._peers_holding(sample.index):
                 sample.ack_s.setdefault(peer, elapsed_s)
+            if elapsed_s >= STUCK_S:
+                return Slowness(elapsed_s, sample.faster_than(elapsed_s), stuck=True)
             return None
         if elapsed_s < SLOW_SYNC_S:
             self.reset()
@@ -67,8 +77,7 @@ class SlowDiskDetector:
         self._sample = None
         if not self._faster:
             self._slow_since_s = sample.start_s
-        limit_s = elapsed_s / FASTER_FACTOR
-        self._faster.append(frozenset(peer for peer, s in sample.ack_s.items() if s <= limit_s))
+        self._faster.append(sample.faster_than(elapsed_s))
         del self._faster[:-SUSTAINED_SYNCS]
         if len(self._faster) < SUSTAINED_SYNCS or now_s - self._slow_since_s < SUSTAINED_S:
             return None

@@ -75,3 +75,12 @@ def test_the_leader_stays(leader_s, followers_s, warnings, caplog):
         write(cluster, 15)
         assert (cluster.leader(), leader.engine.term) == (leader, term)
         assert caplog.text.count("no majority of faster nodes") == warnings
+
+
+def test_a_leader_whose_sync_never_returns_steps_down():
+    with disks([10_000], (0.01, 0.01)) as (cluster, old, followers):
+        term = old.engine.term
+        assert write(cluster, 1) == pytest.approx(10, abs=0.2)  # Simulated clocks drift by 1 %.
+        assert write(cluster, 3) < 0.1
+        assert cluster.leader() in followers
+        assert cluster.leader().engine.term == term + 1
