@@ -41,6 +41,7 @@ raft:
   segment: 16MiB            # size of a log file; old files are deleted once a snapshot covers them
   snapshot_every: 64MiB     # amount of log between snapshots
   disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full
+  disk_min_free: 256MiB     # user writes stop below this, and resume at this + 2 x disk_reserve
   batch_operations: 4096    # maximum operations in one log entry
   batch: 96KiB              # maximum size of the operations batched into one log entry
   # Fencing tokens are log indexes. If your targets have seen tokens from an earlier cluster, start

@@ -295,7 +295,16 @@ class RaftConfig(_Section):
         Field(
             default=32 * 1024**2,
             alias="disk_reserve",
-            description="Space reserved for the cluster's own writes when the disk is full.",
+            description="Size of a preallocated file that is deleted when free space falls below"
+            " `disk_min_free`, so that existing runs can finish.",
+        )
+    )
+    disk_min_free_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "1024GiB"))] = (
+        Field(
+            default=256 * 1024**2,
+            alias="disk_min_free",
+            description="User writes stop when the data disk has less free space than this. They"
+            " resume at this plus twice `disk_reserve`.",
         )
     )
     batch_operations: Annotated[int, BeforeValidator(Bounded(whole_number, "1", "65536"))] = Field(

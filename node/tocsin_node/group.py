@@ -135,6 +135,7 @@ def _raft_options(config: Config) -> RaftOptions:
         segment_bytes=config.raft.segment_bytes,
         snapshot_every_bytes=config.raft.snapshot_every_bytes,
         disk_reserve_bytes=config.raft.disk_reserve_bytes,
+        disk_margin_bytes=config.raft.disk_min_free_bytes,
         max_batch_ops=config.raft.batch_operations,
         max_batch_bytes=config.raft.batch_bytes,
     )

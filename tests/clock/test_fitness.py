@@ -117,7 +117,7 @@ async def test_an_older_leader_leaves_zoned_jobs_alone_and_fires_the_others(
         await asyncio.sleep(130)
         assert len(sim.fires("default/utc")) == 2
         assert sim.fires("default/zoned") == []
-        assert caplog.text.count("first default/zoned") == 1
+        assert caplog.text.count("such as default/zoned") == 1
         await sim.elect("n3")
         await asyncio.sleep(1)
         (run,) = sim.nominal("default/zoned")

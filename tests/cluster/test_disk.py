@@ -1,8 +1,12 @@
 """Real nodes with a damaged journal or too little disk space."""
 
+import shutil
+
 import pytest
 
+from tests.support.cluster import Cluster
 from tocsin import ApiError, Job
+from tocsin_node.verify.scratch import Scratch
 
 
 @pytest.mark.parametrize("to_zero", [False, True])
@@ -50,3 +54,20 @@ async def test_a_job_survives_the_truncation_of_one_of_its_two_copies(three, to_
         scratch.kill("n1")
         await three.leader(client)
         assert (await client.get_job("precious")).name == "default/precious"
+
+
+async def test_writes_stop_below_the_configured_free_space(tmp_path):
+    if shutil.disk_usage(tmp_path).free >= 2**40:
+        pytest.skip("this disk has more free space than raft.disk_min_free can ask for")
+    cluster = Cluster(Scratch(tmp_path, ["n1"], "raft: {disk_min_free: 1024GiB}\n"))
+    try:
+        cluster.start()
+        async with cluster.client() as client:
+            await cluster.leader(client)
+            with pytest.raises(
+                ApiError, match=r"below 1048576 MiB \(raft.disk_min_free\)"
+            ) as error:
+                await client.create_job(Job(name="refused", handler="nobody"))
+        assert error.value.reason == "DISK_FULL"
+    finally:
+        cluster.scratch.stop()

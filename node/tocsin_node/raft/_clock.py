@@ -20,7 +20,7 @@ EAGER_PERIOD_MS = 100
 # What a member said of itself counts for so long.
 FRESH_MS = 5_000
 # The one reason against leading that the Raft layer knows by itself.
-DISK_LOW = "its disk is down to the reserve"
+DISK_LOW = "its disk is low on space (see raft.disk_min_free)"
 
 
 class NodeClock(Protocol):
