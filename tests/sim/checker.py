@@ -92,6 +92,7 @@ class Checker:
         self.durable[node_id] = journal._entries.copy()
 
     def wiped(self, node_id: str) -> None:
+        self._terms.pop(node_id, None)
         self.durable.pop(node_id, None)
         self._written.pop(node_id, None)
 

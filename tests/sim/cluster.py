@@ -23,7 +23,7 @@ from tests.sim.links import Network, SimLinks, Weather
 from tests.sim.loop import Process, World
 from tocsin_node.raft import _core, _snapshots
 from tocsin_node.raft import engine as engine_module
-from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions
+from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions, StartRefused
 from tocsin_node.raft.storage import journal as journal_module
 from tocsin_node.raft.storage.datadir import JOURNAL_NAME
 from tocsin_node.raft.storage.journal import Journal
@@ -112,6 +112,8 @@ class Node:
         self.may_fail = False
         self.seen = (0, 0)
         self.seen_commit = 0
+        # Set after damage to the disk. Refusing any other node is a violation.
+        self.on_refused: Callable[[], None] | None = None
         self.seen_matches: dict[str, int] = {}
         self._cluster = cluster
         self._rng = cluster.rng_of("process", node_id)
@@ -122,7 +124,7 @@ class Node:
     def leads(self) -> bool:
         return self.started and self.engine is not None and self.engine.is_serving
 
-    def start(self) -> None:
+    def start(self, *, rejoin: bool = False) -> None:
         """Begins another life; the engine serves some time later."""
         cluster = self._cluster
         self.lives += 1
@@ -151,6 +153,7 @@ class Node:
             options=cluster.options,
             on_fatal=self._fatal,
             snapshot=machine,
+            rejoin=rejoin,
             disk=self.disk,
             new_syncer=lambda: SimSyncer(
                 cluster.world, self.disk, rng=self._rng, mean_delay_s=cluster.sync_delay_s
@@ -170,7 +173,7 @@ class Node:
     async def _start(self, engine: Engine) -> None:
         try:
             await engine.start()
-        except JournalFailed as error:
+        except (JournalFailed, StartRefused) as error:
             self._fatal(error)
         except Exception as error:
             self._error(error)
@@ -194,7 +197,9 @@ class Node:
         self._cluster.errors.append(error)
 
     def _fatal(self, error: BaseException) -> None:
-        if not (self.may_fail and isinstance(error, JournalFailed)):
+        if self.on_refused is not None and isinstance(error, StartRefused):
+            self._cluster.world.after(0.1, self.on_refused)
+        elif not (self.may_fail and isinstance(error, JournalFailed)):
             self._error(error)
         self._cluster.log("fatal", self.id, type(error).__name__)
         # A node that must end does, and takes its unsynced writes along or not.
@@ -272,9 +277,14 @@ class Cluster:
         self.weather = weather or Weather()
         self.network = Network(self.world, names, str(seed), self.weather)
         self.network.on_send = self.checker.sent
+        self.network.on_refusal = self._refusal
         self.network.log = self.log
         self.nodes = {name: Node(self, name) for name in names}
         self._stamp_ms = 1_000
+
+    def _refusal(self, node_id: str, loss: str) -> None:
+        if self.nodes[node_id].on_refused is None:
+            self.checker.violation(f"{node_id} is refused although its disk is intact: {loss}")
 
     def rng_of(self, *what: object) -> random.Random:
         return random.Random(f"{self.seed} {what}")
@@ -330,7 +340,7 @@ class Cluster:
         leaders = set()
         for node in self.nodes.values():
             engine = node.engine
-            if not node.started or engine is None:
+            if not node.started or engine is None or not engine.has_vote:
                 return False
             ends |= {engine.last_index, engine.applied_index}
             leaders.add(engine.leader_id)

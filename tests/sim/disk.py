@@ -131,6 +131,24 @@ class SimDisk(Disk):
     def wipe(self) -> None:
         self._folders.clear()
 
+    def files(self) -> dict[Path, bytes]:
+        """The current content of every file."""
+        return {
+            path / name: bytes(file.data)
+            for path, folder in self._folders.items()
+            for name, file in folder.names.items()
+        }
+
+    def put_back(self, files: dict[Path, bytes]) -> None:
+        """Replaces the whole disk with these files, durably."""
+        self.wipe()
+        for path, content in files.items():
+            folder = self._folder(path.parent)
+            file = folder.names[path.name] = _File()
+            file.write(0, content)
+            file.sync()
+            folder.sync()
+
     def _operation(self) -> bool:
         """Counts; True if the process must end at this one."""
         if self.process is None or self.process.dead:

@@ -217,7 +217,8 @@ class Ours(Hands):
         cluster.network.filter = self._take
 
     def _take(self, source: str, target: str, message: dict[str, Any]) -> bool:
-        self.mail.append((source, target, dict(message)))
+        if (message["type"], message.get("round")) != ("ping", 0):  # not a keep-alive
+            self.mail.append((source, target, dict(message)))
         return False
 
     def core(self, node_id: str) -> Any:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from tests.sim.cluster import OPTIONS, Cluster, Node, simulated
+from tests.sim.damage import Damage
 from tests.sim.links import Weather, calm
 from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, RaftError
 
@@ -17,6 +18,8 @@ SETTLE_S = 20.0
 LENGTH_S = 5.0
 LENGTH_S_MAX = 30.0
 DUELS = 0.2  # how many histories are of two nodes that take the leadership from each other
+DAMAGES = (None, None, "rollback", "truncation")  # chosen by seed
+PENDING_FAULTS_S = 4.0  # the longest delay of a scheduled restart or heal
 
 WEATHERS = (
     Weather(delay_s=0.0005),
@@ -68,6 +71,9 @@ def play(seed: int) -> Outcome:
     ) as it:
         history = _History(it, chance, duel=duel)
         history.run()
+        damage = DAMAGES[seed % len(DAMAGES)]
+        if damage and not it.checker.violations:
+            history.damage_one_disk(damage)
         return Outcome(
             seed=seed,
             size=size,
@@ -119,12 +125,45 @@ class _History:
         cluster.network.on_send = on_send
 
     def run(self) -> None:
-        cluster, world = self._cluster, self._world
-        cluster.start()
+        self._cluster.start()
+        self._start_clients()
+        self._nemesis()
+        self._world.run_until(self._is_over, limit=LENGTH_S_MAX)
+        self._finish()
+
+    def damage_one_disk(self, kind: str) -> None:
+        """Continues a settled history with a damaged disk, and more faults during its recovery.
+
+        All peers are reachable when the damaged node returns: the guarantee needs one that knows.
+        """
+        cluster, world, chance = self._cluster, self._world, self._chance
+        self._struck_leaders = self._struck_voters = self._struck_commits = self._usurpers = 0.0
+        world.run_for(PENDING_FAULTS_S)
+        self._open = True
+        self._start_clients()
+        damage = Damage(cluster, self._target(), chance)
+        world.run_for(chance.random() * 0.3)
+        damage.take_copy()
+        if chance.random() < 0.5:
+            behind = chance.choice([name for name in cluster.nodes if name != damage.node.id])
+            cluster.network.split([behind], [])
+        world.run_for(chance.choice((0.02, 0.3, 1.0)))
+        self._fault(kind, damage.node)
+        cluster.crash(damage.node, power=chance.random() < 0.5)
+        world.run_for(0.3)
+        cluster.network.heal()
+        getattr(damage, kind)()
+        world.run_for(0.3)
+        self._nemesis()
+        world.run_for(1.0)
+        self._finish()
+
+    def _start_clients(self) -> None:
         for _ in range(3):
             self._client()
-        self._nemesis()
-        world.run_until(self._is_over, limit=LENGTH_S_MAX)
+
+    def _finish(self) -> None:
+        cluster, world = self._cluster, self._world
         self._settle()
         if self._checker.violations:
             return

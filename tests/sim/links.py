@@ -9,7 +9,7 @@ from __future__ import annotations
 import collections
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import pysyncobj.transport
@@ -44,6 +44,8 @@ class _Direction:
     rng: random.Random
     cut: bool = False
     last: float = 0.0
+    # Frames that were scheduled in an earlier epoch are dropped.
+    epoch: int = 0
     # What a cut holds back instead of losing it.
     held: list[bytes] | None = None
 
@@ -68,6 +70,7 @@ class Network:
         self.weather = weather
         self.filter: Callable[[str, str, Message], bool] | None = None
         self.on_send: Callable[[str, str, Message], None] = lambda source, target, message: None
+        self.on_refusal: Callable[[str, str], None] = lambda node_id, loss: None
         self.log: Callable[..., None] = lambda *event: None
         self._directions = {
             (source, target): _Direction(random.Random(f"{seed} {source} {target}"))
@@ -99,13 +102,21 @@ class Network:
             late = direction.rng.choice((0.0, 0.3, 1.0))
             for frame in held:
                 delay = direction.rng.random() * late
-                self._world.after(delay, self._deliver, source, target, frame)
+                self._schedule(self._world.now + delay, source, target, frame)
 
     def echo(self, target: str, rng: random.Random) -> None:
         """Messages that reached a node before come again, in any order."""
         recent = self._recent[target]
         for source, frame in rng.sample(list(recent), min(20, len(recent))):
-            self._world.after(rng.random() * 0.02, self._deliver, source, target, frame)
+            self._schedule(self._world.now + rng.random() * 0.02, source, target, frame)
+
+    def drop_in_flight(self, node_id: str) -> None:
+        """Drops all earlier messages from and to a node, as closing its connections does."""
+        for ends, direction in self._directions.items():
+            if node_id in ends:
+                direction.epoch += 1
+                direction.held = None
+                self._recent[ends[1]].clear()
 
     def break_link(self, one: str, other: str) -> None:
         """Both ends learn that their connection is gone; they make another when they can."""
@@ -156,7 +167,7 @@ class Network:
         self._links_made += 1
         self._linked[pair] = self._links_made
         for end, there in ((ends[0], other), (ends[1], one)):
-            end.process.arrive(end.began, there)
+            end.process.arrive(end.began, there, self._ends[there].hello(end.node_id))
 
     # Messages.
 
@@ -184,11 +195,21 @@ class Network:
             when = self._world.now + delay
             if weather.ordered:
                 when = direction.last = max(when, direction.last)
-            self._world.at(when, self._deliver, source, target, frame)
+            self._schedule(when, source, target, frame)
 
-    def _deliver(self, source: str, target: str, frame: bytes) -> None:
-        end = self._ends.get(target)
-        if end is not None and not self._directions[source, target].cut:
+    def post_reliably(self, source: str, target: str, message: Message) -> None:
+        """For a message that updates the hello, and so is lost only together with its link."""
+        if self.is_linked(source, target):
+            end = self._ends[target]
+            end.process.arrive(end.take, source, _frames.encode(message)[_HEADER_BYTES:])
+
+    def _schedule(self, when: float, source: str, target: str, frame: bytes) -> None:
+        epoch = self._directions[source, target].epoch
+        self._world.at(when, self._deliver, source, target, frame, epoch)
+
+    def _deliver(self, source: str, target: str, frame: bytes, epoch: int) -> None:
+        end, direction = self._ends.get(target), self._directions[source, target]
+        if end is not None and not direction.cut and epoch == direction.epoch:
             self.log(source, target, frame)
             self._recent[target].append((source, frame))
             end.process.arrive(end.take, source, frame)
@@ -210,6 +231,22 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         self._linked: set[str] = set()
         self._closed = False
         self._on_fatal = _["on_fatal"]
+        self._identity = _["identity"]
+        self.rejoining: set[str] = set()
+
+    def introduce_as(self, identity: Any) -> None:
+        self._identity = identity
+
+    def hello(self, peer_id: str) -> bytes:
+        hello = {
+            "type": "hello",
+            "protocol": _frames.PROTOCOL_VERSION,
+            "rejoining": self._identity.rejoining,
+            **asdict(self._identity.name),
+            **asdict(self._identity.incarnation),
+            **self.hello_fields(peer_id),
+        }
+        return _frames.encode(hello)[_HEADER_BYTES:]
 
     def start(self) -> None:
         self._network.join(self)
@@ -222,6 +259,9 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
     def send(self, node: Any, message: Message) -> bool:
         if not self.outgoing(node, message):
             return True
+        if message["type"] == "votes_again":
+            self._network.post_reliably(self.node_id, node.id, message)
+            return True
         if self._closed or node.id not in self._linked:
             return False
         self._network.post(self.node_id, node.id, message)
@@ -233,10 +273,23 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
     def is_linked(self, node: Any) -> bool:
         return node.id in self._linked
 
-    def began(self, peer_id: str) -> None:
-        if not self._closed:
-            self._linked.add(peer_id)
-            self._onNodeConnected(self.peers[peer_id])
+    def began(self, peer_id: str, frame: bytes) -> None:
+        if self._closed:
+            return
+        peer, hello = self.peers[peer_id], _frames.decode(frame)
+        try:
+            loss = self.check_hello(peer, hello)
+        except Exception as error:
+            self._on_fatal(error)
+            return
+        if loss:
+            self._network.on_refusal(peer_id, loss)
+            self._network.break_link(self.node_id, peer_id)
+            return
+        (self.rejoining.add if hello["rejoining"] else self.rejoining.discard)(peer_id)
+        self._linked.add(peer_id)
+        self.on_link(peer, None)
+        self._onNodeConnected(peer)
 
     def ended(self, peer_id: str) -> None:
         if peer_id in self._linked and not self._closed:

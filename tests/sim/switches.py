@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 from unittest import mock
 
-from tocsin_node.raft import _core
+from tocsin_node.raft import _core, _rollback
 from tocsin_node.raft._core import RaftCore
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.engine import Engine
@@ -65,6 +65,7 @@ SWITCHES: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "commit of an older term counted": (_core.RaftCore, "doTick", _commit_any_term),
     "snapshot replacing a newer journal": (Journal, "open", staticmethod(_open_by_snapshot)),
     "ReadIndex without a round": (Engine, "_round", _no_round),
+    "rollback not detected": (_rollback, "describe_loss", lambda known, log: ""),
 }
 
 

@@ -23,6 +23,7 @@ CATCHING = {
     "commit of an older term counted": 2,
     "snapshot replacing a newer journal": 0,
     "ReadIndex without a round": 2,
+    "rollback not detected": 2,
 }
 CATCHING_SEEDS = 200
 

@@ -26,6 +26,8 @@ from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._prevote import PreVote
 from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
+from tocsin_node.raft._replication import ReplicationMonitor, lost_data
+from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.errors import JournalFull, UnsupportedCore
 from tocsin_node.raft.members import Members, PeerNode
@@ -100,6 +102,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         *,
         members: Members,
         journal: Journal,
+        guard: RollbackGuard,
         poller: LoopPoller,
         transport: Transport,
         hooks: Hooks,
@@ -117,13 +120,18 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._fitness = fitness
         self.clocks = None if clock is None else ClockPings(self, members, clock, fitness=fitness)
         self._journal = journal
+        self._guard = guard
+        self._replication = ReplicationMonitor(self.now())
+        self._connect_until = self.now() + election_timeout_ms[0] / 1000
         self._hooks = hooks
         self.members = members
         self._links = transport
         self._untold = False
         self._untold_since = 0.0
         self._teller: asyncio.TimerHandle | None = None
-        self.rules = MessageRules(self, journal, hooks.on_progress)
+        self.rules = MessageRules(
+            self, journal, hooks.on_progress, committed_at_start=guard.committed
+        )
         self.rounds = Rounds(
             self,
             members,
@@ -187,6 +195,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLastApplied = journal.getRaftCommitIndex()
         transport.outgoing = self.rules.outgoing
         transport.receive = self.receive
+        transport.hello_fields = guard.hello_fields
+        transport.check_hello = self._check_hello
         transport.on_link = self._on_link
         self.addOnTickCallback(hooks.after_send)
 
@@ -249,6 +259,13 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def receive(self, node: PeerNode, message: Message) -> None:
         """Handles a message of a peer, whole and of a known type."""
         kind = message["type"]
+        self._guard.observe(node, message)
+        if kind in ("next_node_idx", "snapshot_ack") and message["term"] == self.current_term():
+            self._replication.observe(node.id, message, self._journal.last_index, self.now())
+        elif kind == "snapshot_chunk" and message["term"] >= self.current_term():
+            self.rules.check_leader_entry(node, message["index"], message["index_term"])
+        elif kind == "pre_vote" and self._is_connecting():
+            return
         if kind == "append_entries" and message["term"] >= self.current_term():
             self._prevote.heard_leader()
             if self._clock is not None and "clock" in message:
@@ -290,13 +307,44 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 self._SyncObj__raftNextIndex[node] = message["next_node_idx"]
         return kind in ("next_node_idx", "response_vote", "pre_vote_reply")
 
+    def _is_connecting(self) -> bool:
+        """Whether this node has just started and a peer may still reveal that it lost data."""
+        starting = self.now() < self._connect_until
+        return starting and not all(map(self.is_connected, self.members.peers))
+
+    def _check_hello(self, node: PeerNode, hello: Message) -> str:
+        loss = self._guard.check_hello(node, hello)
+        if loss:
+            self._forget_acks(node)
+        return loss
+
     def _on_link(self, node: PeerNode, incarnation: Incarnation) -> None:
         rejoining = node.id in self._links.rejoining
-        if rejoining and self.is_leader():
-            # What an older folder of this node held is not there any more.
+        if rejoining:
+            self._forget_acks(node)
+        self.rejoin.linked(node, rejoining=rejoining)
+        self._replication.connected(node.id, self.match_index(node) or 0, self.now())
+
+    def _forget_acks(self, node: PeerNode) -> None:
+        """Stops counting entries that a peer acknowledged and no longer has."""
+        if self.is_leader():
             self._SyncObj__raftMatchIndex[node] = 0
             self.rules.forget(node)
-        self.rejoin.linked(node, rejoining=rejoining)
+
+    def replication_fault(self, node: PeerNode) -> str:
+        """Why a peer is not storing the log; empty if it is, or if it is merely down."""
+        if not self.is_connected(node):
+            loss = self._guard.refused.get(node.id)
+            return lost_data(node.id, loss) if loss else ""
+        if not self.is_leader():
+            return ""
+        return self._replication.fault(node.id, self._journal.last_index, self.now())
+
+    def share_progress(self) -> None:
+        """Sends this node's progress to its peers, and saves what it knows of theirs."""
+        for node in self.members.peers:
+            self.send(node, self._guard.announcement())
+        self._guard.save()
 
     def _on_votes_again(self, node: PeerNode, message: Message) -> None:
         held = self.rejoin.match_index(node)
@@ -425,6 +473,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         )
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
+        self._guard.note_commit(self.commit_index())
         if self.applies_later():
             return False
         applied = self._apply_entries()
@@ -525,6 +574,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 return
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
+        self._replication = ReplicationMonitor(self.now())
         super()._SyncObj__onBecomeLeader()
         # Its pass may go straight on to count copies, this node's among them.
         try:

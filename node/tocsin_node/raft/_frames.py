@@ -38,6 +38,29 @@ class FrameTooLarge(BadFrame):
     """A length above what may come on this link now."""
 
 
+class LogState(msgspec.Struct):
+    """A node's current term, whether it has voted in that term, and its last log entry."""
+
+    term: Count
+    voted: bool
+    last_index: Count
+    last_term: Count
+
+
+class Progress(msgspec.Struct):
+    """Lower bounds on what one data folder has stored.
+
+    `voted` and `acked`, the highest index that it acknowledged, refer to `term`. `committed` is the
+    highest committed index that it stored in any term.
+    """
+
+    folder: ShortText
+    term: Count = 0
+    voted: bool = False
+    acked: Count = 0
+    committed: Count = 0
+
+
 class Hello(TypedDict):
     """The first frame in either direction: who is speaking.
 
@@ -45,7 +68,8 @@ class Hello(TypedDict):
     that claims its id. `schema` is how much of the language of commands it understands.
     `incarnation` is that of the cluster: of the backup's restore that it was made by, if any.
     `rejoining`: its disk was lost, and it has no vote. `first_index`: where its log was made to
-    start; 0: not known. `members`: ids of all nodes, in order.
+    start; 0: not known. `members`: ids of all nodes, in order. `log` and `stored` (as in Ping)
+    describe the sender's disk; `expects` is its record of the receiver's (see _rollback.py).
     """
 
     protocol: Count
@@ -59,6 +83,9 @@ class Hello(TypedDict):
     rejoining: NotRequired[bool]
     first_index: NotRequired[Count]
     members: NotRequired[list[ShortText]]
+    log: NotRequired[LogState]
+    stored: NotRequired[Count]
+    expects: NotRequired[Progress]
 
 
 class Refused(TypedDict):
@@ -130,10 +157,14 @@ class PreVoteReply(TypedDict):
 
 
 class Ping(TypedDict):
-    """Round 0 only keeps a link alive; others ask whether the leader of `term` still leads."""
+    """Round 0 only keeps a link alive; others ask whether the leader of `term` still leads.
+
+    `stored` is the highest committed index on the sender's disk.
+    """
 
     term: Count
     round: Count
+    stored: NotRequired[Count]
 
 
 class Pong(TypedDict):

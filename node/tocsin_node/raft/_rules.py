@@ -48,9 +48,18 @@ class MessageRules:
 
     Args:
         on_progress: called after each message that leaves the core something to do.
+        committed_at_start: the highest index known to be committed before this start.
     """
 
-    def __init__(self, core: Core, journal: Journal, on_progress: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        core: Core,
+        journal: Journal,
+        on_progress: Callable[[], None],
+        *,
+        committed_at_start: int = 0,
+    ) -> None:
+        self._committed_at_start = committed_at_start
         self._core = core
         self._journal = journal
         self._on_progress = on_progress
@@ -135,6 +144,10 @@ class MessageRules:
             return
         matched = message["prevLogIdx"]
         if matched is None or self._journal.term_at(matched) != message["prevLogTerm"]:
+            if matched is not None and message["prevLogTerm"] is not None:
+                self.check_leader_entry(node, matched, message["prevLogTerm"])
+            if message["entries"]:
+                self.check_leader_entry(node, *message["entries"][-1][1:])
             deliver(node, message)  # The core refuses it and says where to go on.
             return
         entries = message["entries"]
@@ -154,17 +167,30 @@ class MessageRules:
             ack = {"type": "next_node_idx", "next_node_idx": matched + 1}
             self._core.send(node, ack | {"reset": False, "success": True})
             return
-        if held < len(entries) and matched < self._core.commit_index():
-            raise LogConflict(
-                f"node {node}, leader of term {message['term']}, would replace entry"
-                f" {matched + 1}, but entries up to {self._core.commit_index()} are committed here"
-            )
+        if held < len(entries):
+            self.check_leader_entry(node, *entries[held][1:])
         rest = {
             "entries": entries[held:],
             "prevLogIdx": matched,
             "prevLogTerm": self._journal.term_at(matched),
         }
         deliver(node, message | rest)
+
+    def check_leader_entry(self, leader: Any, index: int, term: int) -> None:
+        """Raises LogConflict if an entry of the current leader contradicts a committed one."""
+        journal = self._journal
+        committed = max(self._core.commit_index(), self._committed_at_start)
+        own = journal.term_at(max(index, journal.first_index))
+        if index > committed or own is None:
+            return
+        # Compacted entries cannot be compared, but terms never decrease along a log.
+        if term > own if index < journal.first_index else term != own:
+            raise LogConflict(
+                f"entry {index} (term {term}) of leader {leader} conflicts with this node's log,"
+                f" which is committed up to entry {committed}. Another node has probably lost data."
+                " This node's data folder is intact and may hold the only copy of acknowledged"
+                " writes: move it to a safe place, then start the node with --rejoin"
+            )
 
     def _ack(self, node: Any, message: Message, deliver: Deliver) -> None:
         if message.get("term") != self._core.current_term() or not self._core.is_leader():

@@ -29,6 +29,7 @@ from tocsin_node.raft._deadlines import Deadlines
 from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, Handover
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
+from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._snapshots import Snapshots
 from tocsin_node.raft.errors import (
     AddressInUse,
@@ -205,6 +206,7 @@ class Engine:
         self._worker: ThreadPoolExecutor | None = None
         self._folder: DataDir | None = None
         self._journal: Journal | None = None
+        self._guard: RollbackGuard | None = None
         self._poller: LoopPoller | None = None
         self._transport: Transport | None = None
         self._core: RaftCore | None = None
@@ -275,6 +277,7 @@ class Engine:
                 first_index=FIRST_INDEX if self._folder.rejoining else self._first_index,
             )
             self._expect_journal(self._folder)
+            self._guard = RollbackGuard(self._id, self._folder, self._journal)
             self._disk_care = DiskCare(
                 self._id,
                 reserve=reserve,
@@ -297,6 +300,7 @@ class Engine:
                 members=self.members,
                 journal=self._journal,
                 poller=self._poller,
+                guard=self._guard,
                 transport=self._transport,
                 hooks=_CoreHooks(self),
                 election_timeout_ms=self._options.election_timeout_ms,
@@ -532,6 +536,7 @@ class Engine:
                 schema=None if self._transport is None else self._transport.schemas.get(node.id),
                 has_vote=core is None or core.rejoin.has_vote(node),
                 fitness=None if core is None or core.clocks is None else core.clocks.of(node),
+                replication_fault="" if core is None else core.replication_fault(node),
             )
             for node in self.members.peers
         ]
@@ -695,6 +700,8 @@ class Engine:
                 self._disk_care.check()
             if self._handover is not None:
                 self._handover.check_fitness()
+            if self._core is not None:
+                self._core.share_progress()
             self._say_catching_up()
         if self._core is not None and self._core.clocks is not None:
             self._core.clocks.tick()
@@ -948,6 +955,8 @@ class Engine:
             self._worker.shutdown()
         if self._disk_care is not None:
             self._disk_care.close()
+        if self._guard is not None:
+            self._guard.close()
         if self._journal is not None:
             self._journal.close()
         if self._syncer is not None:

@@ -82,6 +82,7 @@ class Refusal(enum.Enum):
     OTHER_START = "its log was made to start at another index"
     OTHER_MEMBERS = "it was started with another list of nodes"
     OTHER_FOLDER = "it has lost its data folder or an older copy is in its place"
+    ROLLED_BACK = "its data folder is an older copy or has lost data"
     SECOND_NODE = "another process is already linked under its node id"
     WRONG_PROTOCOL = "it speaks another version of the protocol"
     BAD_FRAME = "it sent what no node sends"
@@ -138,6 +139,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     Attributes:
         receive: called with each message of a peer. An exception from it ends the node.
         outgoing: asked before each message is sent; False keeps it back.
+        hello_fields: returns extra fields of the hello for a node id.
+        check_hello: returns what a peer has lost, which refuses it. An exception ends the node.
         on_link: called when a peer has been welcomed.
         refusals: how often which fault was met.
         schemas: what each peer that was linked since the start said it understands, by node id.
@@ -174,6 +177,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self.receive: Callable[[PeerNode, Message], None] = _ignore
         self.outgoing: Callable[[PeerNode, Message], bool] = lambda node, message: True
         self.on_link: Callable[[PeerNode, Incarnation], None] = _ignore
+        self.hello_fields: Callable[[str], Message] = lambda node_id: {}
+        self.check_hello: Callable[[PeerNode, Message], str] = lambda node, hello: ""
         self._on_fatal = on_fatal
         self._options = options
         self._tls = tls
@@ -306,13 +311,17 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         """Judges a peer's hello; the link carries messages from then on, or is closed."""
         fault = self._fault_of(link, hello)
         if fault is not None:
+            if fault[0] is Refusal.OTHER_FOLDER:
+                # An older copy stops when it sees what it has lost, so no other peer accepts it.
+                self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
             return
         peer = self._members[hello["node_id"]]
         incarnation = _incarnation(hello)
         self._remember(peer, incarnation)
-        if link.expected is None:
-            link.send(_frames.encode(self.hello()))
+        self._answer_hello(link, peer.id)
+        if loss := self.check_hello(peer, hello):
+            self.refuse(link, Refusal.ROLLED_BACK, f"node {peer.id}: {loss}", tell=True)
         if link.closed:
             return
         del self._greeting[link]
@@ -328,6 +337,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._links[peer.id] = link
         self.on_link(peer, incarnation)
         self._onNodeConnected(peer)
+
+    def _answer_hello(self, link: _Link, node_id: str) -> None:
+        if link.expected is None:
+            self.send_hello(link, node_id)
+
+    def send_hello(self, link: _Link, node_id: str) -> None:
+        link.send(_frames.encode(self.hello() | self.hello_fields(node_id)))
 
     def _remember(self, peer: PeerNode, incarnation: Incarnation) -> None:
         if self._memory.peer(peer.id) == incarnation:
@@ -593,7 +609,7 @@ class _Link:
     def _say_hello(self) -> None:
         self._step = _Step.HELLO
         if self.expected is not None:
-            self.send(_frames.encode(self._transport.hello()))
+            self._transport.send_hello(self, self.expected.id)
 
     # Events.
 
