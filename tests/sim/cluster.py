@@ -114,6 +114,8 @@ class Node:
         self.seen_commit = 0
         # Set after damage to the disk. Refusing any other node is a violation.
         self.on_refused: Callable[[], None] | None = None
+        # The highest committed index that each peer acknowledged to this process.
+        self.relied_on: dict[str, int] = {}
         self.seen_matches: dict[str, int] = {}
         self._cluster = cluster
         self._rng = cluster.rng_of("process", node_id)
@@ -128,6 +130,7 @@ class Node:
         """Begins another life; the engine serves some time later."""
         cluster = self._cluster
         self.lives += 1
+        self.relied_on = {}
         self.alive = True
         self.started = False
         self.may_fail = False
@@ -228,6 +231,7 @@ class Node:
             for peer, match in core._SyncObj__raftMatchIndex.items():
                 if match > self.seen_matches.get(peer.id, 0):
                     self.seen_matches[peer.id] = match
+                    self.relied_on[peer.id] = min(match, core.commit_index())
                     checker.counts(self.id, peer.id, journal, match, seen[1])
         commit = core._SyncObj__raftCommitIndex
         if commit > self.seen_commit:
@@ -278,6 +282,7 @@ class Cluster:
         self.network = Network(self.world, names, str(seed), self.weather)
         self.network.on_send = self.checker.sent
         self.network.on_refusal = self._refusal
+        self.network.on_accept = self._accepted
         self.network.log = self.log
         self.nodes = {name: Node(self, name) for name in names}
         self._stamp_ms = 1_000
@@ -285,6 +290,15 @@ class Cluster:
     def _refusal(self, node_id: str, loss: str) -> None:
         if self.nodes[node_id].on_refused is None:
             self.checker.violation(f"{node_id} is refused although its disk is intact: {loss}")
+
+    def _accepted(self, node_id: str, hello: dict[str, Any]) -> None:
+        peer_id, relied_on = hello["node_id"], self.nodes[node_id].relied_on
+        if hello["rejoining"]:
+            relied_on.pop(peer_id, None)
+        elif hello["log"].last_index < relied_on.get(peer_id, 0):
+            self.checker.violation(
+                f"{node_id} accepts {peer_id}, which has lost entry {relied_on[peer_id]}"
+            )
 
     def rng_of(self, *what: object) -> random.Random:
         return random.Random(f"{self.seed} {what}")

@@ -147,6 +147,8 @@ class _History:
         if chance.random() < 0.5:
             behind = chance.choice([name for name in cluster.nodes if name != damage.node.id])
             cluster.network.split([behind], [])
+        acked = len(self._checker.acked)
+        world.run_until(lambda: len(self._checker.acked) > acked, limit=2.0)
         world.run_for(chance.choice((0.02, 0.3, 1.0)))
         self._fault(kind, damage.node)
         cluster.crash(damage.node, power=chance.random() < 0.5)

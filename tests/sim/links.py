@@ -71,6 +71,7 @@ class Network:
         self.filter: Callable[[str, str, Message], bool] | None = None
         self.on_send: Callable[[str, str, Message], None] = lambda source, target, message: None
         self.on_refusal: Callable[[str, str], None] = lambda node_id, loss: None
+        self.on_accept: Callable[[str, Message], None] = lambda node_id, hello: None
         self.log: Callable[..., None] = lambda *event: None
         self._directions = {
             (source, target): _Direction(random.Random(f"{seed} {source} {target}"))
@@ -286,6 +287,7 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
             self._network.on_refusal(peer_id, loss)
             self._network.break_link(self.node_id, peer_id)
             return
+        self._network.on_accept(self.node_id, hello)
         (self.rejoining.add if hello["rejoining"] else self.rejoining.discard)(peer_id)
         self._linked.add(peer_id)
         self.on_link(peer, None)
