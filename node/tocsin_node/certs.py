@@ -94,9 +94,9 @@ def create(
         raise CertificateError(f"got {days} days, expected 1 to {DAYS_MAX}")
     names = [NodeName(cluster_id, node_id) for node_id in node_ids]
     if not names or any(NodeName.parse(str(name)) != name for name in names):
-        raise CertificateError("got ids that cannot stand in a certificate, or no node at all")
+        raise CertificateError("no node ids given, or an id is not valid in a certificate")
     if len(set(names)) != len(names):
-        raise CertificateError("got a node id twice")
+        raise CertificateError("duplicate node id")
     files = {name.node_id: node_files(folder, name.node_id) for name in names}
     _refuse_existing(folder, files.values())
 
@@ -164,14 +164,14 @@ def check_own(files: TlsFiles, name: NodeName, now: datetime.datetime | None = N
         raise CertificateError(f"certificate {files.cert} names {named}, expected {name}")
     if not certificate.not_valid_before_utc <= moment <= certificate.not_valid_after_utc:
         raise CertificateError(
-            f"certificate {files.cert} is good from {certificate.not_valid_before_utc:%F %R} to"
-            f" {certificate.not_valid_after_utc:%F %R} UTC, and it is {moment:%F %R}; make new ones"
+            f"certificate {files.cert} is valid from {certificate.not_valid_before_utc:%F %R} to"
+            f" {certificate.not_valid_after_utc:%F %R} UTC, but it is {moment:%F %R}; make new ones"
             " with tocsin certs create, and check this host's clock"
         )
     if key_mode & 0o077:
         return f"key {files.key} can be read by other users; run chmod 600 on it"
     if certificate.not_valid_after_utc - moment < EXPIRY_NOTICE:
-        return f"certificate {files.cert} ends at {certificate.not_valid_after_utc:%F %R} UTC"
+        return f"certificate {files.cert} expires at {certificate.not_valid_after_utc:%F %R} UTC"
     return None
 
 
@@ -218,7 +218,7 @@ def _refuse_existing(folder: Path, nodes: Iterable[TlsFiles]) -> None:
     paths += [path for files in nodes for path in (files.cert, files.key)]
     for path in paths:
         if path.exists():
-            raise CertificateError(f"{path} exists already; nothing is overwritten")
+            raise CertificateError(f"{path} already exists and will not be overwritten")
 
 
 def _write(path: Path, content: bytes) -> None:

@@ -125,6 +125,12 @@ class Metrics:
         self._dead_letters = gauge("dead_letters", "Retained runs in the FAILED state.")
         self._alerts = gauge("alerts", "Jobs that have not succeeded in time or cannot be planned.")
         self._dropped_events = gauge("dropped_events", "Events dropped for existing subscriptions.")
+        self._alarms = Gauge(
+            "tocsin_alarms",
+            "Active alarms on this node; tocsin cluster status describes them.",
+            ["kind"],
+            registry=registry,
+        )
         self._workers = gauge("workers", "Connected workers (leader only).")
         self._slots = Gauge(
             "tocsin_slots", "Worker slots (leader only).", ["state"], registry=registry
@@ -268,13 +274,15 @@ class Metrics:
         self._dead_letters.set(state.failed_count)
         self._alerts.set(state.alerts.count())
         self._dropped_events.set(sum(each.count for each in state.dropped_events.values()))
+        for kind, alarms in self._replica.alarms.by_kind(leads=leads).items():
+            self._alarms.labels(kind).set(len(alarms))
         load = self._load() if leads else Load(0, 0, 0, None)
         self._workers.set(load.workers)
         self._slots.labels("busy").set(load.busy)
         self._slots.labels("free").set(load.slots - load.busy)
         clock = self._replica.clock
         self._clock_known.set(clock.is_known)
-        for node_id in self._replica.config.node_ids:
+        for node_id in engine.members:
             skew_ms = clock.skew_ms(node_id)
             if skew_ms is not None:
                 self._skew.labels(node_id).set(skew_ms / 1_000)

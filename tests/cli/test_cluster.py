@@ -41,7 +41,7 @@ def test_all_nodes_up(tocsin: Tocsin, client: FakeClient) -> None:
         "-",
     ]
     assert lines[2][:3] == ["n2", "LEADER", "yes"]
-    assert "quorum 3/3: one more failure is survived" in result.stdout
+    assert "quorum 3/3: tolerates one more failure" in result.stdout
 
 
 def test_a_dead_node_is_degraded(tocsin: Tocsin, client: FakeClient) -> None:
@@ -110,7 +110,7 @@ def test_while_a_majority_elects_the_hint_is_to_look_again(
     assert result.exit_code == 5
     assert "an election takes a second or two" in result.stderr
     client.statuses = {"n1": make_status("n1", "")}
-    assert "start the nodes that do not answer" in tocsin("cluster", "status").stderr
+    assert "start the unreachable nodes" in tocsin("cluster", "status").stderr
 
 
 def test_no_leader_is_5_and_still_shows_the_nodes(tocsin: Tocsin, client: FakeClient) -> None:
@@ -118,7 +118,7 @@ def test_no_leader_is_5_and_still_shows_the_nodes(tocsin: Tocsin, client: FakeCl
     result = tocsin("cluster", "status")
     assert result.exit_code == 5
     assert "quorum lost: 1 of 3 nodes up, 2 needed" in result.stdout
-    assert "no node leads" in result.stderr
+    assert "no leader: 1 of 3" in result.stderr
 
 
 def test_clocks_zones_and_alarms_are_the_leader_s_to_tell(
@@ -164,7 +164,7 @@ def test_one_clock_can_be_trusted(tocsin: Tocsin, client: FakeClient) -> None:
     result = tocsin("cluster", "clock", "trust", "n2")
     assert result.exit_code == 0
     assert client.asked("trust_clock") == [(("n2",), {})]
-    assert result.stdout == "cluster time is 2026-11-29T12:00:00Z, as n2 says\n"
+    assert result.stdout == "cluster time is 2026-11-29T12:00:00Z, set from n2\n"
     shown = json.loads(tocsin("cluster", "clock", "trust", "n2", "-o", "json").stdout)
     assert shown == {"trustedNode": "n2", "clusterTime": "2026-11-29T12:00:00Z"}
 
@@ -201,7 +201,7 @@ def test_one_address_is_enough_to_find_the_others(tocsin: Tocsin, client: FakeCl
     ("up", "count", "words"),
     [
         (1, 1, "quorum 1/1: one more failure stops the cluster"),
-        (5, 5, "quorum 5/5: 2 more failures are survived"),
+        (5, 5, "quorum 5/5: tolerates 2 more failures"),
         (3, 5, "quorum 3/5: one more failure stops the cluster"),
         (2, 5, "quorum lost: 2 of 5 nodes up, 3 needed"),
     ],

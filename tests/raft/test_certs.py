@@ -46,7 +46,7 @@ def test_nothing_is_overwritten(tmp_path):
     certs.create(tmp_path, "c1", ["n1"])
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     for node_ids in (["n1"], ["n2"]):  # The authority alone is reason enough.
-        with pytest.raises(CertificateError, match="exists already"):
+        with pytest.raises(CertificateError, match="already exists"):
             certs.create(tmp_path, "c1", node_ids)
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == before
 
@@ -78,11 +78,11 @@ def test_a_node_checks_its_own_files_before_it_starts(tmp_path):
     with pytest.raises(CertificateError, match="expected tocsin://c2/node/n1"):
         certs.check_own(made["n1"], NodeName("c2", "n1"), now=later)
     for moment in (NOW + datetime.timedelta(days=91), NOW - datetime.timedelta(days=1)):
-        with pytest.raises(CertificateError, match="is good from"):
+        with pytest.raises(CertificateError, match="is valid from"):
             certs.check_own(made["n1"], name, now=moment)
     soon = certs.check_own(made["n1"], name, now=NOW + datetime.timedelta(days=80))
     assert soon is not None
-    assert "ends at" in soon
+    assert "expires at" in soon
     made["n1"].key.chmod(0o640)
     notice = certs.check_own(made["n1"], name, now=later)
     assert notice is not None

@@ -305,7 +305,7 @@ async def test_a_leader_that_stops_hands_over_first(new_cluster, monkeypatch, ca
     assert new in followers
     assert new.engine.term == term + 1
     assert f"handing over to node {new.engine.node_id}" in caplog.text
-    assert "stops without handing over" not in caplog.text
+    assert "stopping without a leadership transfer" not in caplog.text
     with pytest.raises(EngineStopped):
         await leader.engine.propose(b"k=v")
 
@@ -317,7 +317,7 @@ async def test_a_leader_without_anybody_to_hand_over_to_stops_all_the_same(new_c
     for follower in await cluster.followers():
         await cluster.stop(follower.engine.node_id)
     await leader.engine.stop(handover=True)
-    assert "stops without handing over" in caplog.text
+    assert "stopping without a leadership transfer" in caplog.text
     alone = new_cluster(1)
     await alone.start()
     await (await alone.leader()).engine.stop(handover=True)

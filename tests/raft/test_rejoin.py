@@ -334,7 +334,7 @@ async def test_a_folder_without_its_journal_is_refused(new_cluster):
     with pytest.raises(WrongDataDir, match="has lost its journal"):
         await cluster.make("n1").engine.start()
     shutil.rmtree(cluster.folder / "n1")
-    with pytest.raises(StartRefused, match="is alone"):
+    with pytest.raises(StartRefused, match="is the only node"):
         await cluster.make("n1", rejoin=True).engine.start()
     assert not (cluster.folder / "n1").exists()
     await asyncio.sleep(0)

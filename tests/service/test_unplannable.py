@@ -28,7 +28,9 @@ async def test_the_alert_shows_everywhere_and_clears(tmp_path, monkeypatch):
             status = await cluster.stubs[leader].cluster.GetStatus(cluster_pb2.GetStatusRequest())
             metrics.refresh()
             counts = len(listed.jobs), status.alert_count, value(metrics, "tocsin_alerts")
-            return job, counts, [alarm for alarm in status.alarms if "cannot plan" in alarm]
+            alarms = [alarm for alarm in status.alarms if "cannot plan" in alarm]
+            assert value(metrics, "tocsin_alarms", kind="planning") == len(alarms)
+            return job, counts, alarms
 
         await create(stubs, "healthy")
         await create(stubs, schedules=[{"every": {"seconds": 1}}])

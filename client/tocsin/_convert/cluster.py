@@ -76,6 +76,7 @@ def _from_member(message: cluster_pb2.Member) -> Member:
         clock_skew=optional_duration(message, "clock_skew"),
         tzdata_version=message.tzdata_version,
         unfit_reasons=tuple(message.unfit_reasons),
+        replication_fault=message.replication_fault,
     )
 
 

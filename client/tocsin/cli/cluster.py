@@ -30,7 +30,7 @@ BACKUP_LAG_MAX = 100
 @click.group()
 @global_options
 def cluster() -> None:
-    """See how the nodes are, back them up, move the leader.
+    """Show cluster status, take backups and transfer leadership.
 
     \b
     Examples:
@@ -67,12 +67,13 @@ class Node:
 @pass_settings
 @click.pass_context
 def status(ctx: click.Context, settings: Settings) -> None:
-    """Show the state of every node, as each says of itself; works without a leader too.
+    """Show the state of every node. This also works without a leader.
 
-    SKEW is by how much a node's wall clock is ahead of cluster time. An ALARM is what somebody has
-    to look at.
+    SKEW is how far a node's wall clock is ahead of cluster time. A stuck or rejoining node does
+    not count towards the quorum. Each ALARM line needs an operator's attention.
 
-    Exit code: 0 all nodes are up, 8 some are not or there is an alarm, 5 there is no leader.
+    Exit code: 0 if healthy, 8 if a node is down or rejoining or there is an alarm, 5 if there is
+    no leader.
 
     \b
     Examples:
@@ -83,7 +84,7 @@ def status(ctx: click.Context, settings: Settings) -> None:
     answers = [node.status for node in nodes if node.status is not None]
     if not answers:
         known = ", ".join(f"{node.id} ({node.api_address})" for node in nodes)
-        raise Unavailable(f"no node answers: {known}")
+        raise Unavailable(f"no node is reachable: {known}")
     leader = leader_of(answers)
     _output.show_object(
         settings,
@@ -94,10 +95,10 @@ def status(ctx: click.Context, settings: Settings) -> None:
     if not leader:
         needed = majority(len(nodes))
         raise NoLeader(
-            f"no node leads: {len(answers)} of {len(nodes)} nodes answer, {needed} are needed",
-            hint="an election takes a second or two: look again"
+            f"no leader: {len(answers)} of {len(nodes)} nodes are reachable, {needed} are needed",
+            hint="an election takes a second or two; try again"
             if len(answers) >= needed
-            else "start the nodes that do not answer",
+            else "start the unreachable nodes",
         )
     if len(_counting(nodes, leader)) < len(nodes) or _alarms(nodes, leader):
         ctx.exit(EXIT_DEGRADED)
@@ -105,15 +106,15 @@ def status(ctx: click.Context, settings: Settings) -> None:
 
 @cluster.command(short_help="Save the state of the cluster to a file.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--node", metavar="ID", help="Take it from this node.  [default: not the leader]")
+@click.option("--node", metavar="ID", help="Node to back up.  [default: a follower]")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @global_options
 @pass_settings
 def backup(settings: Settings, /, *, file: Path, node: str | None, force: bool) -> None:
-    """Save the state of the cluster to FILE, from one node, while everything goes on.
+    """Save the state of the cluster to FILE while the cluster keeps running.
 
-    FILE is there whole or not at all. It holds what the node had applied when it began; if the node
-    is not behind, that is all that was acknowledged. tocsin restore makes a cluster of it.
+    FILE is written atomically. It contains everything that one node had applied when the backup
+    began: all acknowledged writes, unless that node was behind. Restore it with tocsin restore.
 
     \b
     Examples:
@@ -145,11 +146,11 @@ def _node_to_copy(nodes: list[Node], wanted: str | None) -> Node:
         named = next((node for node in nodes if node.id == wanted), None)
         if named is None:
             known = ", ".join(node.id for node in nodes)
-            raise click.UsageError(f"there is no node {wanted!r}; there are {known}")
+            raise click.UsageError(f"unknown node {wanted!r}; the nodes are {known}")
         return named
     answers = {node.id: node.status for node in nodes if node.status is not None}
     if not answers:
-        raise Unavailable("no node answers")
+        raise Unavailable("no node is reachable")
     leader = leader_of(list(answers.values()))
     newest = max(answer.applied_index for answer in answers.values())
     current = [
@@ -186,7 +187,7 @@ def _backup_json(made: Backup) -> dict[str, Any]:
 @cluster.group()
 @global_options
 def leader() -> None:
-    """Move the leadership to another node.
+    """Transfer leadership to another node.
 
     \b
     Examples:
@@ -199,10 +200,10 @@ def leader() -> None:
 @global_options
 @pass_settings
 def transfer(settings: Settings, /, *, node: str) -> None:
-    """Make NODE the leader, or any node that is fit and has caught up; print who leads then.
+    """Transfer leadership to NODE, or to any fit, up-to-date node, and print the new leader.
 
-    Changes wait meanwhile, for three seconds at most. A node that is behind, not there or not fit
-    is refused, and the leader stays.
+    Writes pause for up to three seconds. If NODE is behind, unreachable or unfit, the transfer
+    fails and the leader does not change.
 
     \b
     Examples:
@@ -219,10 +220,10 @@ def transfer(settings: Settings, /, *, node: str) -> None:
     )
 
 
-@cluster.group(short_help="Say which clock is right.")
+@cluster.group(short_help="Choose the clock to trust.")
 @global_options
 def clock() -> None:
-    """Say which clock is right, when the nodes cannot agree.
+    """Choose the clock to trust when the nodes disagree.
 
     \b
     Examples:
@@ -230,15 +231,15 @@ def clock() -> None:
     """
 
 
-@clock.command(short_help="Take one node's wall clock for cluster time.")
+@clock.command(short_help="Use one node's wall clock as cluster time.")
 @click.argument("node_id", metavar="NODE", shell_complete=_complete.nodes)
 @global_options
 @pass_settings
 def trust(settings: Settings, node_id: str) -> None:
-    """Take one node's wall clock for cluster time, until a majority of them agrees again.
+    """Use one node's wall clock as cluster time, until a majority of clocks agrees again.
 
-    Needed when the whole cluster was started and no majority of its wall clocks agrees: nothing
-    fires then. Cluster time never goes back: if it is later than that clock, it goes on from there.
+    If the whole cluster restarts and no majority of its wall clocks agrees, no job fires until you
+    do this. Cluster time never moves backwards, even if the trusted clock is behind it.
 
     \b
     Examples:
@@ -250,7 +251,7 @@ def trust(settings: Settings, node_id: str) -> None:
         settings,
         lambda: {"trustedNode": node_id, "clusterTime": time.isoformat().replace("+00:00", "Z")},
         name=node_id,
-        text=lambda: click.echo(f"cluster time is {time:%Y-%m-%dT%H:%M:%SZ}, as {node_id} says"),
+        text=lambda: click.echo(f"cluster time is {time:%Y-%m-%dT%H:%M:%SZ}, set from {node_id}"),
     )
 
 
@@ -307,8 +308,8 @@ def quorum_words(up: int, count: int) -> str:
         return f"quorum lost: {up} of {count} nodes up, {majority(count)} needed"
     if spare == 0:
         return f"quorum {up}/{count}: one more failure stops the cluster"
-    more = "one more failure is" if spare == 1 else f"{spare} more failures are"
-    return f"quorum {up}/{count}: {more} survived"
+    more = "one more failure" if spare == 1 else f"{spare} more failures"
+    return f"quorum {up}/{count}: tolerates {more}"
 
 
 def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -> None:
@@ -452,11 +453,11 @@ def _clock_words(status: ClusterStatus) -> str:
     sources = {
         "continued": "continued from an earlier leader",
         "majority": "from the wall clocks of a majority",
-        "trusted": f"from the clock of {_output.safe(status.trusted_node)}, as an operator said",
-        "none": "not known, nothing fires",
+        "trusted": f"from the clock of {_output.safe(status.trusted_node)}, trusted by an operator",
+        "none": "unknown, so no job fires",
     }
     time = "-" if status.cluster_time is None else f"{status.cluster_time:%Y-%m-%dT%H:%M:%S.%f}"
-    source = sources.get(status.clock_source, "no leader has said from where yet")
+    source = sources.get(status.clock_source, "source not yet reported by a leader")
     return f"clock {time[:-3]}Z: {source}; tzdata {status.tzdata_version or '-'}"
 
 
@@ -466,9 +467,13 @@ def _restored_of(answers: list[ClusterStatus]) -> Restored | None:
 
 
 def _print_restored(restored: Restored) -> None:
-    when = f"{restored.restore_time:%Y-%m-%d %H:%M:%SZ}" if restored.restore_time else "once"
+    when = (
+        f"{restored.restore_time:%Y-%m-%d %H:%M:%SZ}"
+        if restored.restore_time
+        else "an unknown time"
+    )
     count = restored.in_flight_count
-    click.echo(f"restored from a backup at {when}; {count} runs were possibly in flight in it")
+    click.echo(f"restored from a backup at {when}; {count} runs were possibly in flight")
     for name in restored.in_flight_runs[:IN_FLIGHT_SHOWN]:
         click.echo(f"  {_output.safe(name)}")
     if count > IN_FLIGHT_SHOWN:

@@ -146,9 +146,10 @@ class EmbeddedCluster:
         killed = self._log.leader_id
         assert killed is not None, "an embedded cluster has a leader whenever a majority is up"
         others = [node_id for node_id in self._log.up if node_id != killed]
-        if len(self._config.nodes) > 1 and len(others) <= len(self._config.nodes) // 2:
+        members = self._log.up[killed].members
+        if members.peers and len(others) < members.quorum:
             raise RuntimeError(
-                f"killing {killed} would leave {len(others)} of {len(self._config.nodes)} nodes "
+                f"killing {killed} would leave {len(others)} of {len(members)} nodes "
                 "and no majority; restart a node first"
             )
         await self._kill(killed)

@@ -317,7 +317,7 @@ class FrameReader:
             return None
         (length,) = LENGTH.unpack_from(kept)
         if length > self.limit_bytes:
-            raise FrameTooLarge(f"a frame of {length} bytes; at most {self.limit_bytes} may come")
+            raise FrameTooLarge(f"a frame of {length} bytes; the limit is {self.limit_bytes}")
         end = LENGTH.size + length
         if len(kept) < end:
             return None

@@ -51,7 +51,7 @@ class Proposal(msgspec.Struct, eq=False):
         if self.logged:
             error: RaftError = OutcomeUnknown(f"appended, but not committed within {timeout:g} s")
         else:
-            error = Overloaded(f"no turn within {timeout:g} s; nothing was logged")
+            error = Overloaded(f"still queued after {timeout:g} s; nothing was written")
         self.future.set_exception(error)
 
 
@@ -138,7 +138,7 @@ class Proposals:
         room_bytes = limits.max_pending_bytes + (limits.reserved_pending_bytes if reserved else 0)
         if self._pending_ops + ops > room_ops or self._pending_bytes + size > room_bytes:
             raise Overloaded(
-                f"{self._pending_ops} operations ({self._pending_bytes} bytes) wait already;"
+                f"{self._pending_ops} operations ({self._pending_bytes} bytes) are pending;"
                 f" the limit is {room_ops} operations and {room_bytes} bytes"
             )
 
@@ -249,7 +249,7 @@ class Proposals:
     def fail_queue(self, reason: Callable[[], RaftError]) -> None:
         for unit in self._queue:
             if unit.proposal.logged:
-                part = OutcomeUnknown("a part was appended before leadership was lost")
+                part = OutcomeUnknown("some commands were appended before leadership was lost")
                 _set_exception(unit.proposal.future, part)
             else:
                 _set_exception(unit.proposal.future, reason())

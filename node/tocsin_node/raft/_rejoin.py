@@ -117,7 +117,7 @@ class Rejoin:
         self._ready.discard(node.id)
         if rejoining:
             self._match[node.id] = (0, 0)
-            logger.warning("node %s has lost its disk and has no vote until it has caught up", node)
+            logger.warning("node %s is rejoining and cannot vote until it has caught up", node)
 
     def acked(self, node: Any, index: int) -> None:
         """A peer without a vote holds the log of this leader durably up to an index."""
@@ -161,7 +161,7 @@ class Rejoin:
             self._ask()
         if admission.target is None and self._all_answered(node, admission.round):
             admission.target = core.last_position()[0]
-            logger.info("node %s may vote again once it holds entry %d", node, admission.target)
+            logger.info("node %s can vote again once it stores entry %d", node, admission.target)
         if admission.target is not None and (self.match_index(node) or 0) >= admission.target:
             core.send(node, {"type": "admit", "term": admission.term, "index": admission.target})
 
@@ -190,7 +190,7 @@ class Rejoin:
         # It may have voted in this term before; whoever leads it has got all the votes it needed.
         core.vote_for(node)
         self.rejoining = False
-        logger.warning("this node has caught up to entry %d and votes again", message["index"])
+        logger.warning("this node has caught up to entry %d and can vote again", message["index"])
         self._on_admitted()
         for peer in self._members.peers:
             core.send(peer, {"type": "votes_again"})

@@ -327,7 +327,7 @@ class Snapshots:
     def _begin_log_again(self, node: Any) -> None:
         """A node asks for what was never here: its log was made to start at another index."""
         if not self._busy:
-            logger.warning("%s: node %s has a log of another first index", self._id, node)
+            logger.warning("%s: node %s has a different first log index", self._id, node)
             index = self._core.applied_index()
             self._start(index, self._journal.term_at(index) or 0)
 
@@ -399,7 +399,7 @@ class Snapshots:
         if not self._installing:
             try:
                 if self._journal.blocked:
-                    raise OSError(errno.ENOSPC, "the journal waits for room")
+                    raise OSError(errno.ENOSPC, "the journal is out of disk space")
                 self._take_chunk(base, message)
             except OSError as error:
                 # Its disk may be full. Nothing is lost: it begins again when the leader goes on.
@@ -445,7 +445,7 @@ class Snapshots:
     def _build(self, incoming: Incoming, base: Base) -> tuple[Snapshot, Callable[[], None]]:
         snapshot = self._store.accept(incoming)
         if snapshot.base != base:
-            raise SnapshotDamaged(snapshot.path, 0, f"it is not the one of entry {base.at}")
+            raise SnapshotDamaged(snapshot.path, 0, f"expected the snapshot at entry {base.at}")
         return snapshot, self._hooks.restore(self._until_closed(self._store.read(snapshot)))
 
     def _built(self, future: asyncio.Future[Any]) -> None:
@@ -454,7 +454,7 @@ class Snapshots:
         try:
             snapshot, use = future.result()
         except (SnapshotDamaged, OSError) as error:
-            logger.error("%s: a snapshot did not arrive whole: %s", self._id, error)
+            logger.error("%s: cannot install the received snapshot: %s", self._id, error)
             return
         if snapshot.at <= self._core.applied_index():
             return  # Another leader had the entries after all.
@@ -467,7 +467,7 @@ class Snapshots:
         self._core.install(snapshot.at)
         use()
         self._entries = self._bytes = 0
-        logger.info("%s: goes on from the snapshot at entry %d", self._id, snapshot.at)
+        logger.info("%s: installed the snapshot at entry %d", self._id, snapshot.at)
         self._on_progress()
 
     # The end.

@@ -236,7 +236,7 @@ class Engine:
             JournalFailed: the disk cannot be read or written.
         """
         if self._core is not None:
-            raise AssertionError("an engine starts once")
+            raise AssertionError("the engine was already started")
         _core.check_version()
         for id_ in self.members:
             check_address(id_, self.members[id_].address, loopback_only=self._tls is None)
@@ -245,7 +245,9 @@ class Engine:
         self._deadlines = Deadlines(self._loop)
         self._proposals = Proposals(self._options, self._loop, self._kick)
         if self._rejoin and not self.members.peers:
-            raise StartRefused(f"node {self._id} is alone: nobody has what its disk has lost")
+            raise StartRefused(
+                f"node {self._id} is the only node and cannot rejoin; use tocsin restore"
+            )
         self._folder = DataDir.claim(
             self._data_dir,
             cluster_id=self._cluster_id,
@@ -341,7 +343,7 @@ class Engine:
             try:
                 await self.transfer(timeout=HANDOVER_TIMEOUT_S)
             except RaftError as error:
-                logger.warning("%s stops without handing over: %s", self._id, error)
+                logger.warning("%s is stopping without a leadership transfer: %s", self._id, error)
         if self._running and self._journal is not None:
             try:
                 self._journal.sync()
@@ -462,7 +464,7 @@ class Engine:
             TransferFailed: and why; unless its reason is NOT_TAKEN_OVER this node still leads.
         """
         self._check_serving()
-        assert self._handover is not None, "who serves has started"
+        assert self._handover is not None, "a serving engine has started"
         return await self._handover.transfer(target, timeout)
 
     # What this node knows.
@@ -635,14 +637,14 @@ class Engine:
         """Why this node should not lead, if so; others are told."""
         reasons = [DISK_LOW] if self.disk_low else []
         if not self._fit():
-            reasons.append("its owner says so")
+            reasons.append("it is marked unfit to lead")
         if self._clock is None:
             return Fitness(tuple(reasons))
         return Fitness((*reasons, *self._clock.unfit()), self._clock.tzdata)
 
     def _send_snapshot(self, node: PeerNode) -> None:
         if self._snapshots is None:
-            raise AssertionError("entries are gone, but nothing takes snapshots")
+            raise AssertionError("the log was compacted, but snapshots are disabled")
         self._snapshots.send(node)
 
     def _load_tls(self, files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -749,7 +751,7 @@ class Engine:
     def _on_disk_stuck(self) -> None:
         """Somebody else can go on; alone it stays, and refuses what is proposed."""
         if self.members.peers and self._core is not None and self._core.is_leader():
-            logger.error("%s: leads no more, as its disk is full", self._id)
+            logger.error("%s: stepping down because the disk is full", self._id)
             self._core.step_down()
 
     def _say_catching_up(self) -> None:
@@ -916,7 +918,8 @@ class Engine:
         """Stops the engine on an error that must end the node, and says so once."""
         if not self._running:
             return
-        logger.critical("node %s must stop: %s", self._id, error, exc_info=error)
+        traceback = None if isinstance(error, StartRefused | LogConflict) else error
+        logger.critical("node %s must stop: %s", self._id, error, exc_info=traceback)
         self._halt()
         self._on_fatal(error)
 

@@ -32,7 +32,7 @@ from tocsin_node.certs import NodeName
 from tocsin_node.raft import _frames
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
-from tocsin_node.raft.errors import AddressInUse, AddressRefused
+from tocsin_node.raft.errors import AddressInUse, AddressRefused, recovery_advice
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 
@@ -67,29 +67,29 @@ _transport: Any = pysyncobj.transport
 class Refusal(enum.Enum):
     """Why a link ended that a node of this cluster would not have ended."""
 
-    PLAINTEXT = "it does not speak TLS"
-    UNEXPECTED_TLS = "it speaks TLS, and this node was started without certificates"
+    PLAINTEXT = "it does not use TLS"
+    UNEXPECTED_TLS = "it uses TLS, but this node was started without certificates"
     CERTIFICATE_EXPIRED = "its certificate has expired"
     CERTIFICATE_NOT_YET_VALID = "its certificate is not valid yet; check both clocks"
     CERTIFICATE_FOREIGN = "its certificate is not from this cluster's authority"
-    CERTIFICATE_MISSING = "it showed no certificate"
+    CERTIFICATE_MISSING = "it presented no certificate"
     CERTIFICATE_WRONG_NODE = "its certificate names another node"
     TLS_FAILED = "the TLS handshake failed"
     WRONG_CLUSTER = "it belongs to another cluster"
-    WRONG_NODE = "it is another node than expected"
+    WRONG_NODE = "it is not the expected node"
     UNKNOWN_NODE = "its node id is not in this cluster's configuration"
-    OTHER_INCARNATION = "it was not made by the same restore from a backup"
-    OTHER_START = "its log was made to start at another index"
-    OTHER_MEMBERS = "it was started with another list of nodes"
+    OTHER_INCARNATION = "it comes from a different backup restore"
+    OTHER_START = "its log has a different first index"
+    OTHER_MEMBERS = "it was started with a different list of nodes"
     OTHER_FOLDER = "it has lost its data folder or an older copy is in its place"
     ROLLED_BACK = "its data folder is an older copy or has lost data"
-    SECOND_NODE = "another process is already linked under its node id"
-    WRONG_PROTOCOL = "it speaks another version of the protocol"
-    BAD_FRAME = "it sent what no node sends"
+    SECOND_NODE = "another process is already connected with its node id"
+    WRONG_PROTOCOL = "it uses a different protocol version"
+    BAD_FRAME = "it sent an invalid message"
     FRAME_TOO_LARGE = "it announced a frame above the limit"
-    NO_HELLO = "it did not say in time who it is"
-    NOT_READING = "it does not read what is sent to it"
-    SILENT = "nothing has come from it for too long"
+    NO_HELLO = "it did not identify itself in time"
+    NOT_READING = "it is not reading from the connection"
+    SILENT = "the connection timed out"
     REFUSED_US = "it refused this node"
 
 
@@ -303,7 +303,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if link.expected is None:
             strangers = [other for other in self._greeting if other.expected is None]
             if len(strangers) >= GREETING_LINKS_MAX:
-                self.refuse(strangers[0], Refusal.NO_HELLO, "too many came at once")
+                self.refuse(strangers[0], Refusal.NO_HELLO, "too many pending connections")
         self._greeting[link] = None
         link.start()
 
@@ -352,7 +352,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             self._memory.remember_peer(peer.id, incarnation)
         except OSError as error:
             # It is remembered in memory; a full disk must not cost the link.
-            logger.warning("what node %s has could not be written down: %s", peer.id, error)
+            logger.warning("cannot save the folder identity of node %s: %s", peer.id, error)
 
     def hello(self) -> Message:
         own = self._identity.incarnation
@@ -385,7 +385,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if node_id not in self._members:
             return Refusal.UNKNOWN_NODE, repr(node_id)
         if self._tls is not None and link.certified != NodeName(own.cluster_id, node_id):
-            return Refusal.CERTIFICATE_WRONG_NODE, f"{link.certified}, but it says {node_id!r}"
+            return (
+                Refusal.CERTIFICATE_WRONG_NODE,
+                f"{link.certified}, but it claims to be {node_id!r}",
+            )
         theirs: str = hello.get("incarnation", "")
         rejoins = bool(hello.get("rejoining", False))
         if theirs and self._identity.rejoining and not self._identity.cluster and not rejoins:
@@ -410,7 +413,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     ) -> tuple[Refusal, str] | None:
         linked = self._links.get(node_id)
         if linked is not None and linked.incarnation != found and linked.is_lively():
-            return Refusal.SECOND_NODE, f"{node_id!r} is linked from {linked.remote}"
+            return Refusal.SECOND_NODE, f"{node_id!r} is connected from {linked.remote}"
         known = self._memory.peer(node_id)
         if known is None or known == found:
             return None
@@ -418,15 +421,15 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return None
         if known.folder != found.folder:
             return Refusal.OTHER_FOLDER, (
-                f"{node_id!r} was last met with folder {known.folder[:8]}, and comes with"
-                f" {found.folder[:8]}, at its start {found.starts}; give it back its folder, or if"
+                f"{node_id!r} previously had folder {known.folder[:8]}, but now has"
+                f" {found.folder[:8]} (start {found.starts}); put its folder back, or if"
                 f" that is lost, start it on an empty one with: tocsin node --node {node_id}"
                 " --rejoin"
             )
         if known.starts >= found.starts:
             return Refusal.OTHER_FOLDER, (
-                f"{node_id!r} was last met at start {known.starts} of its folder, and comes with"
-                f" start {found.starts}"
+                f"{node_id!r} had reached start {known.starts} of its folder, but now reports"
+                f" start {found.starts}; {recovery_advice(node_id)}"
             )
         return None
 
@@ -458,7 +461,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if len(self._logged) > 1000:
             self._logged.clear()  # Bounded, at the price of a line too many.
         self._logged[who, reason] = (now, 0)
-        more = f" ({held_back} more times before this)" if held_back else ""
+        more = f" ({held_back} repeats suppressed)" if held_back else ""
         if reason is Refusal.REFUSED_US:
             logger.warning(
                 "%s is refused by %s: %s%s", self._members.own.id, link.label, detail, more
@@ -473,7 +476,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     def spoke(self, link: _Link, peer: PeerNode) -> None:
         """The first message has come: a peer that refuses this node says only that."""
         link.spoken = True
-        logger.info("%s: linked to node %s", self._members.own.id, peer.id)
+        logger.info("%s: connected to node %s", self._members.own.id, peer.id)
 
     def ended(self, link: _Link) -> None:
         """A link is closed, whoever closed it."""
@@ -482,7 +485,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if node is not None and self._links.get(node.id) is link:
             del self._links[node.id]
             if link.spoken:
-                logger.info("%s: link to node %s ended", self._members.own.id, node.id)
+                logger.info("%s: connection to node %s closed", self._members.own.id, node.id)
             self._onNodeDisconnected(node)
 
     def _watch(self) -> None:
@@ -721,7 +724,7 @@ class _Link:
                 self._transport.folder_fault = str(message["detail"])
             self._transport.refuse(self, Refusal.REFUSED_US, detail)
         elif (kind == "hello") != (self._step is _Step.HELLO):
-            self._transport.refuse(self, Refusal.BAD_FRAME, f"a {kind} out of place", tell=True)
+            self._transport.refuse(self, Refusal.BAD_FRAME, f"unexpected {kind}", tell=True)
         elif self._step is _Step.HELLO:
             self._transport.welcome(self, message)
         elif self.node is not None:
@@ -743,7 +746,7 @@ class _Link:
             if self._out:
                 self._subscribe()
         elif len(self._out) > SEND_LIMIT_BYTES:
-            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes wait")
+            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes unsent")
 
     def _flush(self) -> None:
         while self._out and not self.closed:
@@ -772,7 +775,7 @@ class _Link:
             if now - self._began_at > GREETING_TIMEOUT_S:
                 self._transport.refuse(self, Refusal.NO_HELLO)
         elif self._out and now - self._drained_at > silence_s:
-            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes wait")
+            self._transport.refuse(self, Refusal.NOT_READING, f"{len(self._out)} bytes unsent")
         elif now - self._read_at > silence_s:
             self._transport.refuse(self, Refusal.SILENT)
         elif now - self._sent_at > silence_s / 4:
@@ -811,7 +814,7 @@ def _incarnation(hello: Message) -> Incarnation:
 
 
 def _shown(incarnation: str) -> str:
-    return incarnation[:8] or "of no restore"
+    return incarnation[:8] or "never restored"
 
 
 def _ignore(node: PeerNode, what: object) -> None:
@@ -849,7 +852,7 @@ def _remote(sock: socket.socket) -> str:
     try:
         host, port = sock.getpeername()[:2]
     except OSError:
-        return "an address that is gone:0"
+        return "unknown address:0"
     return f"{host}:{port}"
 
 

@@ -88,7 +88,7 @@ class ClusterService:
             term=engine.term,
             commit_index=engine.commit_index,
             applied_index=engine.applied_index,
-            has_quorum=up > len(config.nodes) // 2,
+            has_quorum=up >= engine.members.quorum,
             job_count=len(state.jobs),
             active_run_count=len(state.waiting) + len(state.leases),
             worker_count=self._worker_count(),
@@ -113,15 +113,15 @@ class ClusterService:
             response.clock_source, response.trusted_node = state.base.source, state.base.node_id
         response.uptime.FromMilliseconds(replica.clock.elapsed_ms() - self._began_ms)
         _convert.put_time(response.cluster_time, replica.clock.now_ms())
-        for node in config.nodes:
-            self._member(response.members.add(), node.id, peers.get(node.id))
+        for node_id in engine.members:
+            self._member(response.members.add(), node_id, peers.get(node_id))
         return response
 
     async def TrustClock(  # noqa: N802
         self, request: cluster_pb2.TrustClockRequest, context: CallContext
     ) -> cluster_pb2.TrustClockResponse:
         clock, node_id = self._replica.clock, request.node_id
-        if node_id not in self._replica.config.node_ids:
+        if node_id not in self._replica.engine.members:
             raise RequestError(
                 "NODE_NOT_FOUND",
                 f"there is no node {shown(node_id)}",
@@ -187,6 +187,7 @@ class ClusterService:
         leads = self._standing.leader_id == node_id
         proto.role = cluster_pb2.NODE_ROLE_LEADER if leads else cluster_pb2.NODE_ROLE_FOLLOWER
         proto.reachable = peer.reachable
+        proto.replication_fault = peer.replication_fault
         proto.match_index = peer.match_index or 0
 
     # -- leadership ------------------------------------------------------------------------------
@@ -195,7 +196,7 @@ class ClusterService:
         self, request: cluster_pb2.TransferLeadershipRequest, context: CallContext
     ) -> cluster_pb2.TransferLeadershipResponse:
         engine, target_id = self._replica.engine, request.target_id
-        if target_id and target_id not in self._replica.config.node_ids:
+        if target_id and target_id not in self._replica.engine.members:
             raise RequestError("MEMBER_NOT_FOUND", f"there is no node {shown(target_id)}")
         self._refuse_far_behind(target_id)
         timeout = min(TRANSFER_TIMEOUT_S, context.timeout_s())
