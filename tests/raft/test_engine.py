@@ -463,7 +463,7 @@ async def test_a_folder_of_a_cluster_with_other_nodes_is_refused(new_cluster):
     # A majority of these five could elect a leader without any of the two that know of it.
     more = cluster.peers | {name: cluster.free_address() for name in ("n4", "n5")}
     with pytest.raises(
-        WrongDataDir, match=r"of the nodes n1, n2, n3, and .* has n1, n2, n3, n4, n5"
+        WrongDataDir, match=r"of the nodes n1, n2, n3, but .* has n1, n2, n3, n4, n5"
     ):
         await cluster.make("n1", peers=more).engine.start()
     moved = cluster.peers | {"n3": cluster.free_address()}

@@ -301,7 +301,7 @@ async def test_plaintext_on_a_tls_port_is_refused(new_end, tls, caplog):
         writer.close()
     assert one.transport.refusals[Refusal.PLAINTEXT] == 3
     [line] = lines(caplog, Refusal.PLAINTEXT)  # The repeats are counted, not logged.
-    assert "n1: refused peer 127.0.0.1: PLAINTEXT: it does not speak TLS" in line
+    assert "n1: refused peer 127.0.0.1: PLAINTEXT: it does not use TLS" in line
     assert one.received == []
 
 
@@ -411,7 +411,7 @@ async def test_a_second_process_with_the_same_id_is_refused(new_end, caplog):
     elsewhere = {"n1": one.address, "n2": f"{host}:{free_ports(1)[0]}"}
     new_end("n2", peers=elsewhere, incarnation=Incarnation("folder-n2", 2, "copy"))
     await new_end.until(lambda: one.refused(Refusal.SECOND_NODE))
-    assert "'n2' is linked from 127.0.0.1:" in lines(caplog, Refusal.SECOND_NODE)[0]
+    assert "'n2' is connected from 127.0.0.1:" in lines(caplog, Refusal.SECOND_NODE)[0]
     assert one.linked("n2")
     assert two.linked("n1")
 
