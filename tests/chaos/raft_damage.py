@@ -155,7 +155,9 @@ async def _restart(group: Cluster, file: Path, acknowledged: dict[str, str]) -> 
         return "harmless" if leader.values == expected else "lost"
     # A gap in the journal is reported at the segment that follows it.
     gap = {".seg": str(file.parent), ".snap": "a snapshot file is missing"}
-    assert file.name in refusal or gap.get(file.suffix, file.name) in refusal, refusal
+    # progress.json can reveal a loss beyond the watermark, but not which file caused it.
+    causes = (file.name, gap.get(file.suffix, file.name), "but it had stored entry")
+    assert any(cause in refusal for cause in causes), refusal
     assert "tocsin node --node n2 --rejoin" in refusal
     shutil.rmtree(group.folder / "n2")
     rejoined = group.members["n2"] = group.make("n2", rejoin=True)
