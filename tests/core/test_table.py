@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from tests.core.test_machine import FIRST, SECOND
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
+from tocsin_node.core.access import NamespacePolicy, Token
 from tocsin_node.core.model import (
     AttemptOutcome,
     CalendarSpec,
@@ -122,6 +123,12 @@ BeginBackfill                      | = | = | = | = | = | = | = | =
 BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
+EnableAuth                         | = | = | = | = | = | = | = | =
+ApplyAccess                        | = | = | = | = | = | = | = | =
+RevokeToken                        | = | = | = | = | = | = | = | =
+OpenSession                        | = | = | = | = | = | = | = | =
+CloseSession                       | = | = | = | = | = | = | = | =
+RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
@@ -501,6 +508,12 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "BackfillRuns": lambda m: c.BackfillRuns(backfill(m), m.state.jobs[NAME].uid, (T0,)),
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
+    "EnableAuth": lambda m: c.EnableAuth(),
+    "ApplyAccess": lambda m: c.ApplyAccess(m.request(), namespaces=(NamespacePolicy("default"),)),
+    "RevokeToken": lambda m: c.RevokeToken(m.request(), m.one(MAKE["OpenSession"](m)).value.id),
+    "OpenSession": lambda m: c.OpenSession(m.request(), Token("a" * 64, "ann", parent="b")),
+    "CloseSession": lambda m: c.CloseSession(m.request(), "a"),
+    "RecordAction": lambda m: c.RecordAction(m.request(), "n1"),
     "UseSchema": lambda m: c.UseSchema(1),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

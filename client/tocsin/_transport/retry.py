@@ -27,7 +27,13 @@ BACKOFF_MAX = 1.0  # seconds
 REDIALS_MAX = 3  # "not leader" answers followed at once, without a pause
 
 _LEADERLESS = frozenset({"NOT_LEADER", "NO_LEADER", "LEADER_NOT_READY"})
-_REPEATABLE_REASONS = _LEADERLESS | {"OUTCOME_UNKNOWN", "SHUTTING_DOWN", "SCHEMA_UNCONFIRMED"}
+_REPEATABLE_REASONS = _LEADERLESS | {
+    "OUTCOME_UNKNOWN",
+    "SHUTTING_DOWN",
+    "SCHEMA_UNCONFIRMED",
+    "ACCESS_CHANGED",
+    "AUTH_NOT_CONFIGURED",
+}
 # Without a reason the answer is the transport's: it broke, which gRPC calls anything, or the try's
 # own time was up.
 _TORN = frozenset({"INTERNAL", "UNKNOWN"})

@@ -9,11 +9,12 @@ never reuse a tag. A replica that meets a tag it does not know must stop, not gu
 from __future__ import annotations
 
 import hashlib
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
-from tocsin_node.core.compat import required_schema, trimmed
+from tocsin_node.core.access import Actor, NamespacePolicy, Principal, Token
+from tocsin_node.core.compat import Since, required_schema, trimmed
 from tocsin_node.core.model import (
     SECOND_MS,
     AttemptOutcome,
@@ -85,6 +86,8 @@ class RequestKey(Record, frozen=True):
     id: str
     digest: bytes
     sent_time_ms: int = 0  # when the caller first sent it; 0: it does not say
+    scope: Annotated[str, Since(5)] = ""  # the id is unique within a namespace, or `@principal`
+    actor: Annotated[Actor | None, Since(5)] = None  # see rules/audit.py; None without auth
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -525,6 +528,59 @@ class EndBackfill(Command, frozen=True, tag=51):
     cancelled: bool
 
 
+class EnableAuth(Command, frozen=True, tag=60):
+    """From now on every node requires tokens, and queue grants apply."""
+
+    schema: ClassVar[int] = 5
+
+
+class ApplyAccess(Command, frozen=True, tag=61):
+    """Replaces the listed principals and namespace policies, and adds the listed tokens."""
+
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    principals: tuple[Principal, ...] = ()
+    namespaces: tuple[NamespacePolicy, ...] = ()
+    tokens: tuple[Token, ...] = ()
+    merge: bool = False  # add to existing roles and grants instead
+    prune: bool = False  # remove or revoke everything that is not listed
+
+
+class RevokeToken(Command, frozen=True, tag=62):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # the token's id
+
+
+class OpenSession(Command, frozen=True, tag=63):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    token: Token
+
+    @property
+    def name(self) -> str:
+        return self.token.id
+
+
+class CloseSession(Command, frozen=True, tag=64):
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # the id of the session's token
+
+
+class RecordAction(Command, frozen=True, tag=65):
+    """Adds an administrative call that has no command of its own to the access log."""
+
+    schema: ClassVar[int] = 5
+
+    request: RequestKey
+    name: str  # its target
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -567,6 +623,12 @@ AnyCommand = (
     | BeginBackfill
     | BackfillRuns
     | EndBackfill
+    | EnableAuth
+    | ApplyAccess
+    | RevokeToken
+    | OpenSession
+    | CloseSession
+    | RecordAction
 )
 
 

@@ -22,6 +22,7 @@ from tocsin_node.core.batch import Fires, Grants, Group, Successes
 from tocsin_node.core.command import (
     AdvanceFence,
     AdvanceWide,
+    ApplyAccess,
     ApplyJobs,
     BackfillRuns,
     BeginBackfill,
@@ -31,6 +32,7 @@ from tocsin_node.core.command import (
     CancelDeleted,
     CancelRuns,
     ClockBase,
+    CloseSession,
     Command,
     Complete,
     CreateJob,
@@ -38,6 +40,7 @@ from tocsin_node.core.command import (
     DeleteCalendar,
     DeleteGate,
     DeleteJob,
+    EnableAuth,
     EndBackfill,
     EndWide,
     Expire,
@@ -45,14 +48,17 @@ from tocsin_node.core.command import (
     Grant,
     Lapse,
     LeaseUsed,
+    OpenSession,
     PauseGate,
     PauseJob,
     RaiseAlert,
+    RecordAction,
     Release,
     ReplanJob,
     ReplanZones,
     ResumeJob,
     RetryRuns,
+    RevokeToken,
     SaveCheckpoint,
     SetCalendar,
     SetGate,
@@ -67,7 +73,9 @@ from tocsin_node.core.fastpath import creations, usual
 from tocsin_node.core.model import Restored, Term, TimeBase, release_order
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
+    access,
     alerts,
+    audit,
     bulk,
     calendars,
     checks,
@@ -103,6 +111,8 @@ def apply_entry(
     for command in commands:
         if isinstance(command, Group):
             results += _GROUP_HANDLERS[type(command)](state, command)
+        elif (key := getattr(command, "request", None)) is not None and key.actor is not None:
+            results.append(audit.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
         else:
             results.append(_HANDLERS[type(command)](state, command))
     runs.retain_all(state)
@@ -157,6 +167,7 @@ def _begin_incarnation(state: State, command: BeginIncarnation) -> Result:
         )
     state.incarnation = command.incarnation
     if command.restored:
+        access.suspend_tokens(state)
         held = tuple(sorted(state.leases))  # on a node that loaded a snapshot they lie otherwise
         state.restored = Restored(state.index, state.time_ms, len(held), held[:IN_FLIGHT_MAX])
         for name in held:
@@ -206,11 +217,19 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     BeginBackfill: backfills.begin_backfill,
     BackfillRuns: backfills.backfill_runs,
     EndBackfill: backfills.end_backfill,
+    EnableAuth: access.enable_auth,
+    ApplyAccess: access.apply_access,
+    RevokeToken: access.revoke_token,
+    OpenSession: access.open_session,
+    CloseSession: access.close_session,
+    RecordAction: lambda state, command: Applied(),
 }
 
 # What is checked of a request before anything changes, as far as another command of the same entry
 # has no say in it.
 _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
+    ApplyAccess: access.cannot_apply,
+    RevokeToken: access.cannot_revoke,
     BeginBackfill: backfills.cannot_begin,
     CreateJob: jobs.cannot_create,
     DeleteJob: jobs.cannot_delete,

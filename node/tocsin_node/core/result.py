@@ -30,6 +30,9 @@ class Reason(enum.StrEnum):
     RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only what failed or was cancelled can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
     RUN_LAPSED = "RUN_LAPSED"  # the ledger says that its occurrence was skipped
+    UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
+    TOKEN_EXISTS = "TOKEN_EXISTS"  # noqa: S105
+    TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"
     CALENDAR_NOT_FOUND = "CALENDAR_NOT_FOUND"
     CALENDAR_IN_USE = "CALENDAR_IN_USE"  # jobs name it

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import (
@@ -428,6 +429,7 @@ def restore_chunks(
         section = decode_section(chunk)
         if section.name == "end":
             close_books(state)
+            state.quotas.configure(state.access.namespaces.values(), state.waiting)
             state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
@@ -647,6 +649,14 @@ def _load_dropped(state: State, dropped: Dropped) -> None:
     state.dropped_events[dropped.job] = dropped
 
 
+def _load_auth(state: State, enabled: bool) -> None:
+    state.access.enabled = enabled
+
+
+def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> None:
+    state.access.put(record)
+
+
 def _load_gate(state: State, gate: ScopeLimits) -> None:
     state.put_gate(gate)
 
@@ -687,6 +697,18 @@ _TABLES = (
     _Table("wide", BulkOperation, lambda state: state.wide.values(), _load_wide),
     _Table("failing", tuple[str, int], lambda state: state.failing.items(), _load_failing),
     _Table("dropped_events", Dropped, lambda state: state.dropped_events.values(), _load_dropped),
+    _Table("auth", bool, lambda state: [True] if state.access.enabled else [], _load_auth),
+    _Table("principals", Principal, lambda state: state.access.principals.values(), _load_access),
+    _Table("tokens", Token, lambda state: state.access.tokens.values(), _load_access),
+    _Table(
+        "namespaces", NamespacePolicy, lambda state: state.access.namespaces.values(), _load_access
+    ),
+    _Table(
+        "access_log",
+        AccessEvent,
+        lambda state: chain(state.access.admin_events, state.access.other_events),
+        lambda state, event: state.access.append(event),
+    ),
 )
 
 _LOADERS: dict[str, _Loader] = {

@@ -107,6 +107,14 @@ ANSWERS: Mapping[str, Answer] = {
     "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "INTERNAL": Answer(code_pb2.INTERNAL, _nothing),
+    # Access control.
+    "UNAUTHENTICATED": Answer(code_pb2.UNAUTHENTICATED, _nothing),
+    "PERMISSION_DENIED": Answer(code_pb2.PERMISSION_DENIED, _nothing),
+    "ACCESS_CHANGED": Answer(code_pb2.UNAVAILABLE, _nothing),
+    "AUTH_NOT_CONFIGURED": Answer(code_pb2.UNAVAILABLE, _nothing),
+    "AUTH_DISABLED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "TOKEN_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Token")),
+    "TOKEN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Token")),
     # What is wrong with the request.
     "FIELD_INVALID": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
     "BAD_CRON": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),

@@ -96,8 +96,9 @@ def _has_room(state: State, names: list[str]) -> bool:
     # A job that was deleted in this very entry has the uid that a new one of its name would get.
     if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
         return False
-    return count <= limits.jobs_per_namespace or all(
-        state.jobs_by_namespace[namespace] + more <= limits.jobs_per_namespace
+    return (count <= limits.jobs_per_namespace and not state.access.namespaces) or all(
+        state.jobs_by_namespace[namespace] + more
+        <= state.access.job_limit(namespace, limits.jobs_per_namespace)
         for namespace, more in count_namespaces(names).items()
     )
 

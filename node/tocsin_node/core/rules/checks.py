@@ -21,7 +21,7 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
     """
     if not key.id:  # one of many jobs, under the request of all
         return None
-    known = state.requests.get(key.id)
+    known = state.requests.get(state.requests.id_of(key))
     if known is None:
         if 0 < key.sent_time_ms <= state.requests.floor_ms:
             return Rejected(
@@ -43,7 +43,7 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
 def remember(state: State, key: RequestKey, subject: str) -> None:
     if key.id:
         request = Request(key.digest, subject, state.index, state.time_ms)
-        state.requests.remember(key.id, request, state.limits, state.time_ms)
+        state.requests.remember(state.requests.id_of(key), request, state.limits, state.time_ms)
 
 
 def stale(job: Job) -> Rejected:

@@ -107,8 +107,8 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
             Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {state.limits.jobs} jobs"
         )
     namespace = namespace_of(command.name)
-    if state.jobs_by_namespace[namespace] >= state.limits.jobs_per_namespace:
-        most = state.limits.jobs_per_namespace
+    most = state.access.job_limit(namespace, state.limits.jobs_per_namespace)
+    if state.jobs_by_namespace[namespace] >= most:
         return Rejected(
             Reason.QUOTA_EXCEEDED, f"namespace {namespace} has reached its limit of {most} jobs"
         )
@@ -177,7 +177,7 @@ def known_batch(state: State, key: RequestKey) -> Result | None:
     known = checks.known_request(state, key, {})
     if known is None or isinstance(known, Rejected):
         return known
-    return Applied(state.requests[key.id].subject, repeated=True)
+    return Applied(state.requests[state.requests.id_of(key)].subject, repeated=True)
 
 
 def outcomes(results: Sequence[Result | str]) -> str:
@@ -350,6 +350,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
     run = new_run(job, name, *begins)
     put_run(state, run)
+    state.quotas.admit(name)
     checks.remember(state, command.request, name)
     return Applied(run)
 
@@ -357,6 +358,11 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
+    if quota := state.quotas.reached(command.name):
+        return Rejected(
+            Reason.QUOTA_EXCEEDED,
+            f"namespace {namespace_of(command.name)} has reached its limit of {quota} pending runs",
+        )
     if len(state.waiting) >= state.limits.pending_runs:
         return Rejected(
             Reason.QUOTA_EXCEEDED,

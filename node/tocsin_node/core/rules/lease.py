@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import limits
 from tocsin_node.core.rules.retry import backoff_ms
+from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.runs import book_of
 from tocsin_node.core.store.state import State
 
@@ -51,6 +52,9 @@ def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
         return Rejected(
             Reason.DEADLINE_PASSED, f"run {run.name} had to start by {deadline_ms(state, run)} ms"
         )
+    if state.access.withholds(book.template.queue, run.job):
+        why = missing_grant(book.template.queue, run.job)
+        return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
     if book.active and (other := excluded_by(state, run)) is not None:
         return Rejected(Reason.BLOCKED, f"run {run.name} waits for {other} to end", {"run": other})
     if not limits.is_limited(state, run.job, book):

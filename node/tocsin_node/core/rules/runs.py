@@ -273,6 +273,7 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         refusals.append(refused)
         if refused is None:
             put_run(state, anew(state, state.runs[name]))
+            state.quotas.admit(name)
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
 
@@ -288,7 +289,7 @@ def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
     if isinstance(known, Rejected):
         return known
     refusals: list[Reason | None] = []
-    for part in state.requests[key.id].subject.split():
+    for part in state.requests[state.requests.id_of(key)].subject.split():
         mark = part.lstrip("0123456789")
         reason = None if mark == "+" else Reason(mark)
         refusals += [reason] * int(part[: len(part) - len(mark)])
@@ -296,7 +297,8 @@ def _same_refusals(state: State, key: RequestKey, known: Result) -> Result:
 
 
 def sweep_runs(state: State, command: SweepRuns) -> Result:
-    known = state.requests.get(command.request.id)
+    request_id = state.requests.id_of(command.request)
+    known = state.requests.get(request_id)
     if known is None or known.digest != command.request.digest:
         if (refused := checks.known_request(state, command.request, {})) is not None:
             return refused
@@ -311,8 +313,9 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif len(state.waiting) < state.limits.pending_runs:
+        elif len(state.waiting) < state.limits.pending_runs and not state.quotas.reached(name):
             put_run(state, anew(state, run))
+            state.quotas.admit(name)
         else:
             continue
         changed_count += 1
@@ -320,10 +323,10 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
         swept.matched_count + len(command.names), swept.changed_count + changed_count, command.last
     )
     request = replace(known, subject=swept.words())
-    if command.request.id in state.requests:
-        state.requests[command.request.id] = request  # it keeps its age
+    if request_id in state.requests:
+        state.requests[request_id] = request  # it keeps its age
     else:
-        state.requests.remember(command.request.id, request, state.limits, state.time_ms)
+        state.requests.remember(request_id, request, state.limits, state.time_ms)
     return Applied(swept)
 
 
@@ -352,7 +355,7 @@ def cannot_retry(state: State, name: str) -> Reason | None:
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
-    if len(state.waiting) >= state.limits.pending_runs:
+    if len(state.waiting) >= state.limits.pending_runs or state.quotas.reached(name):
         return Reason.QUOTA_EXCEEDED
     return None
 

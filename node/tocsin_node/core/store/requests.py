@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
 
+from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import Limits, Request
 from tocsin_node.core.store.large_dict import keep_hashes
 
@@ -22,6 +23,15 @@ class Requests(dict[str, Request]):
         self._drops_left = 0
         self._ids: deque[str] = deque()  # oldest first
         on_names(self._ids)
+
+    def id_of(self, key: RequestKey) -> str:
+        """The stored id of a request. One accepted before auth was enabled has no scope."""
+        if not key.scope:
+            return key.id
+        unscoped = self.get(key.id)
+        if unscoped is not None and unscoped.digest == key.digest:
+            return key.id
+        return f"{key.scope}/{key.id}"
 
     def begin_entry(self) -> None:
         self._drops_left = REQUESTS_DROPPED_MAX

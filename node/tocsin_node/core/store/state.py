@@ -37,6 +37,7 @@ from tocsin_node.core.model import (
     ZoneRules,
     namespace_of,
 )
+from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
 from tocsin_node.core.store.book import Book, Finished, OrderedSet
 from tocsin_node.core.store.cells import Cells
@@ -47,6 +48,7 @@ from tocsin_node.core.store.herd import Herds, Trail, run_under_way, runs_of
 from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.quotas import PendingQuotas
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.versions import PastVersions
 from tocsin_node.core.store.waiting import Waiting
@@ -118,6 +120,7 @@ class State:
     # each entry more.
     __slots__ = (
         "_gated",
+        "access",
         "active",
         "alerts",
         "alone_index",
@@ -165,6 +168,7 @@ class State:
         "moves",
         "pending",
         "plain",
+        "quotas",
         "requests",
         "restored",
         "run_drops_left",
@@ -204,6 +208,7 @@ class State:
         self.ledger = _Ledgers(self.jobs)
         self.requests = Requests(on_names)
         self.fences = Fences()
+        self.access = Access()
         self.gates: dict[Scope, ScopeLimits] = {}
         self._gated: dict[ScopeKind, OrderedSet] = {ScopeKind.QUEUE: {}, ScopeKind.NAMESPACE: {}}
         self.calendars: dict[str, Calendar] = {}  # by name
@@ -252,6 +257,7 @@ class State:
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
+        self.quotas = PendingQuotas()
         self.cells = Cells()
         self.herds = Herds(self.cells)
         self.waiting = Waiting(self.runs, self.herds)
@@ -313,7 +319,9 @@ class State:
         return self.cells.held_in(scope)
 
     def has_gate(self, queue: str, name: str) -> bool:
-        """Whether a queue has limits, or the namespace in the name of a job or a run."""
+        """Whether limits or a missing grant apply to a queue and the namespace of a job or run."""
+        if self.access.enabled and self.access.withholds(queue, name):
+            return True
         if not self.gates:
             return False
         queues, namespaces = self._gated.values()
@@ -373,6 +381,9 @@ class State:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:
             self.feed.append(self.index, self.changed_runs)
+            self.quotas.update(self.changed_runs)
+        if self.changed_gates:
+            self.quotas.configure(self.access.namespaces.values(), self.waiting)
 
     def begin_term(self, term: Term) -> None:
         self.term = term.term

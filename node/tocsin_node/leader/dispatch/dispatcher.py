@@ -48,6 +48,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules import limits
+from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.cells import ReadyKey
 from tocsin_node.core.store.herd import Herd
@@ -395,6 +396,8 @@ class Dispatcher(LeaderLoop):
                 attempt = f"attempt {run.attempt_count + 1} of {most}"
                 return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
             return f"due at {_utc(run.ready_time_ms)}"
+        if state.access.withholds(queue := state.queue_of(run), run.job):
+            return missing_grant(queue, run.job)
         other = rules.excluded_by(state, run)
         if other is not None:
             return f"waits for run {other} of the same job to end"
@@ -444,6 +447,8 @@ class Dispatcher(LeaderLoop):
                 self._freed[ScopeKind.JOB, _job_of(name)] = None
             for name in changes.edited:
                 self._look_at_job(name)
+            if changes.gates:  # a queue may have been granted
+                self._freed.update(dict.fromkeys(self._blocked))
         if changes.runs or changes.jobs or changes.gates:
             self._wake.set()
 
@@ -627,6 +632,8 @@ class Dispatcher(LeaderLoop):
             book: that of its job, turned to the version that it executes.
         """
         state, job = self._replica.state, run.job
+        if state.access.withholds(book.template.queue, job):
+            return ScopeKind.JOB, job
         if book.is_plain and not (book.active or self._granting or job in self._granting_alone):
             return None  # as most are
         if job in state.tombstones:
@@ -815,6 +822,7 @@ class Dispatcher(LeaderLoop):
         """
         state, places, alone = self._replica.state, self._places, self._granting_alone
         runs, gates, granting = state.runs, state.gates, self._granting
+        withheld = state.access.withholds(line.key[0], line.namespace)
         looks = taken = taken_bytes = 0
         most_looks = self._ready.looks_left if line.is_alone else 1
         for name in islice(line.take(), most_looks):
@@ -833,7 +841,7 @@ class Dispatcher(LeaderLoop):
                 self._put(run)
                 continue
             is_free = book.is_plain and not (book.active or granting or run.job in alone)
-            if not is_free and self._waits_for(run, book) is not None:  # as few do
+            if (withheld or not is_free) and self._waits_for(run, book) is not None:  # as few do
                 self._put(run)  # among the blocked
                 continue
             places[name] = _GRANTING

@@ -1,0 +1,74 @@
+"""The replicated records of access control. Tokens are stored only as hashes."""
+
+from __future__ import annotations
+
+from tocsin_node.core.model import Record
+
+ROOT = "root"  # the principal of the tokens in `auth.admins`
+TOKEN_ID_LENGTH = 16
+
+
+class Principal(Record, frozen=True):
+    """A person or program. All its tokens have the same roles."""
+
+    name: str
+    roles: tuple[str, ...] = ()  # sorted, such as `admin`, `editor:billing` or `worker:reports`
+
+
+class Token(Record, frozen=True):
+    """A revoked token is kept, so that applying an old file cannot bring it back."""
+
+    sha256: str  # hexadecimal
+    principal: str
+    expire_time_ms: int = 0  # 0: never
+    create_time_ms: int = 0
+    parent: str = ""  # for a login session, the id of the token that opened it
+    revoked: bool = False
+    suspended: bool = False  # by a restore, until it is applied again
+
+    @property
+    def id(self) -> str:
+        return self.sha256[:TOKEN_ID_LENGTH]
+
+    def status(self, now_ms: int) -> str:
+        """One of active, revoked, expired and suspended."""
+        if self.revoked:
+            return "revoked"
+        if 0 < self.expire_time_ms <= now_ms:
+            return "expired"
+        return "suspended" if self.suspended else "active"
+
+
+class NamespacePolicy(Record, frozen=True):
+    """The grants and quotas of a namespace."""
+
+    name: str
+    queues: tuple[str, ...] = ()  # sorted
+    fence_prefixes: tuple[str, ...] = ()  # sorted; in addition to `<name>/`
+    max_jobs: int = 0  # 0: no quota
+    max_pending_runs: int = 0  # 0: no quota
+
+    def allows_fence(self, resource: str) -> bool:
+        return resource.startswith((f"{self.name}/", *self.fence_prefixes))
+
+
+class Actor(Record, frozen=True):
+    """Who sent a request, and through which RPC."""
+
+    principal: str
+    token_id: str
+    action: str
+    is_root_token: bool = False  # only the leader can check it, against its own cluster file
+
+
+class AccessEvent(Record, frozen=True):
+    """One row of the access log."""
+
+    sequence: int
+    index: int
+    time_ms: int
+    principal: str
+    token_id: str
+    action: str
+    target: str
+    administrative: bool

@@ -1,0 +1,219 @@
+"""Changes to principals, tokens, grants and quotas."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core.access import NamespacePolicy, Principal, Token
+from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
+from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
+from tocsin_node.core.store.access import Access
+from tocsin_node.core.store.state import State
+
+SESSION_MS = DAY_MS // 2
+SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
+RECORDS_MAX = 50_000  # each of principals, namespaces and tokens
+EXPIRED_KEPT_MS = 30 * DAY_MS
+
+
+class Change(NamedTuple):
+    """One difference between an ApplyAccess and the state."""
+
+    text: str
+    record: Principal | NamespacePolicy | Token
+    removed: bool = False
+
+
+def enable_auth(state: State, command: EnableAuth) -> Result:
+    state.access.enabled = True
+    state.access.changed_index = state.index
+    return Applied()
+
+
+def apply_access(state: State, command: ApplyAccess) -> Result:
+    """Yields a description of each change; a repeat yields None."""
+    if (known := checks.known_request(state, command.request, {})) is not None:
+        return known
+    if (rejected := cannot_apply(state, command)) is not None:
+        return rejected
+    access, changes = state.access, plan(state, command)
+    for _, record, removed in changes:
+        if not removed:
+            access.put(record)
+        elif isinstance(record, Principal):
+            del access.principals[record.name]
+        elif isinstance(record, NamespacePolicy):
+            del access.namespaces[record.name]
+        if isinstance(record, NamespacePolicy):
+            state.changed_gates[ScopeKind.NAMESPACE, record.name] = None
+    _drop_tokens(state, {each.record.id for each in changes if isinstance(each.record, Token)})
+    checks.remember(state, command.request, "")
+    return Applied(tuple(change.text for change in changes))
+
+
+def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
+    access = state.access
+    for token in command.tokens:
+        old = access.tokens.get(token.id, token)
+        if (old.sha256, old.principal, old.parent) != (token.sha256, token.principal, ""):
+            return _token_exists(token)
+    for kind, stored, wanted in (
+        ("principals", access.principals.keys(), {each.name for each in command.principals}),
+        ("namespaces", access.namespaces.keys(), {each.name for each in command.namespaces}),
+        ("tokens", access.tokens.keys(), {each.id for each in command.tokens}),
+    ):
+        added = sum(name not in stored for name in wanted)
+        if added and len(stored) + added > RECORDS_MAX:
+            return _too_many(kind)
+    return None
+
+
+def plan(state: State, command: ApplyAccess) -> list[Change]:
+    """What the command would change."""
+    return [
+        *_namespace_changes(state.access, command),
+        *_principal_changes(state.access, command),
+        *_token_changes(state, command),
+    ]
+
+
+def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
+    for wanted in command.namespaces:
+        old, new = access.policy(wanted.name), wanted
+        if command.merge:
+            new = NamespacePolicy(
+                old.name,
+                _union(old.queues, new.queues),
+                _union(old.fence_prefixes, new.fence_prefixes),
+                new.max_jobs or old.max_jobs,
+                new.max_pending_runs or old.max_pending_runs,
+            )
+        if new != old:
+            parts = [f"queues {_listed(new.queues)}"]
+            if new.fence_prefixes:
+                parts.append(f"fence prefixes {_listed(new.fence_prefixes)}")
+            if new.max_jobs:
+                parts.append(f"at most {new.max_jobs} jobs")
+            if new.max_pending_runs:
+                parts.append(f"at most {new.max_pending_runs} pending runs")
+            yield Change(f"namespace {new.name}: {'; '.join(parts)}", new)
+    if command.prune:
+        for name in sorted(access.namespaces.keys() - {each.name for each in command.namespaces}):
+            yield Change(f"namespace {name}: policy removed", access.namespaces[name], removed=True)
+
+
+def _principal_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
+    for wanted in command.principals:
+        old, new = access.principals.get(wanted.name), wanted
+        if command.merge and old is not None:
+            new = Principal(old.name, _union(old.roles, new.roles))
+        if new != old:
+            yield Change(f"principal {new.name}: roles {_listed(new.roles)}", new)
+    if command.prune:
+        for name in sorted(access.principals.keys() - {each.name for each in command.principals}):
+            yield Change(f"principal {name}: removed", access.principals[name], removed=True)
+
+
+def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
+    for wanted in command.tokens:
+        old = state.access.tokens.get(wanted.id)
+        if (old is not None and old.revoked) or (old is None and _is_stale(state, wanted)):
+            continue
+        new = replace(wanted, create_time_ms=old.create_time_ms if old else state.time_ms)
+        if new != old:
+            until = f" until {utc_text(new.expire_time_ms)}" if new.expire_time_ms else ""
+            yield Change(f"token {new.id} of {new.principal}: valid{until}", new)
+    if command.prune:
+        listed = {token.id for token in command.tokens}
+        for token in state.access.tokens.values():
+            if token.id not in listed and not token.revoked and not token.parent:
+                text = f"token {token.id} of {token.principal}: revoked"
+                yield Change(text, replace(token, revoked=True))
+
+
+def revoke_token(state: State, command: RevokeToken) -> Result:
+    if (rejected := cannot_revoke(state, command)) is not None:
+        return rejected
+    token = state.access.tokens[command.name]
+    revoked = replace(token, revoked=True)
+    state.access.put(revoked)
+    _drop_tokens(state, {token.id})
+    return Applied(revoked, repeated=token.revoked)
+
+
+def cannot_revoke(state: State, command: RevokeToken) -> Rejected | None:
+    if command.name in state.access.tokens:
+        return None
+    message = f"no token {command.name}; to revoke a root token, remove it from auth.admins"
+    return Rejected(Reason.TOKEN_NOT_FOUND, message, {"token": command.name})
+
+
+def open_session(state: State, command: OpenSession) -> Result:
+    """Adds a child of the caller's token, which expires no later than its parent."""
+    tokens, token = state.access.tokens, command.token
+    if (old := tokens.get(token.id)) is not None:
+        same = (old.sha256, old.parent) == (token.sha256, token.parent)
+        return Applied(old, repeated=True) if same else _token_exists(token)
+    siblings = [key for key, each in tokens.items() if each.parent == token.parent]
+    if len(siblings) >= SESSIONS_PER_TOKEN_MAX:
+        del tokens[siblings[0]]
+    _drop_tokens(state, ())
+    if len(tokens) >= 2 * RECORDS_MAX:
+        return _too_many("sessions")
+    end_ms = state.time_ms + SESSION_MS
+    if (parent := tokens.get(token.parent)) is not None and parent.expire_time_ms:
+        end_ms = min(end_ms, parent.expire_time_ms)
+    token = replace(token, create_time_ms=state.time_ms, expire_time_ms=end_ms)
+    state.access.put(token)
+    return Applied(token)
+
+
+def close_session(state: State, command: CloseSession) -> Result:
+    state.access.tokens.pop(command.name, None)
+    state.access.changed_index = state.index
+    return Applied()
+
+
+def suspend_tokens(state: State) -> None:
+    """After a restore: any token in the backup may have been revoked since it was taken."""
+    tokens = state.access.tokens.items()
+    state.access.tokens = {
+        key: replace(each, suspended=True) for key, each in tokens if not each.parent
+    }
+    state.access.changed_index = state.index
+
+
+def _drop_tokens(state: State, parents: Collection[str]) -> None:
+    """Forgets the sessions of changed tokens, and tokens that have expired for good."""
+    tokens = state.access.tokens
+    for token in list(tokens.values()):
+        if token.parent in parents or (token.expire_time_ms and _is_stale(state, token)):
+            del tokens[token.id]
+    state.access.changed_index = state.index
+
+
+def _is_stale(state: State, token: Token) -> bool:
+    return 0 < token.expire_time_ms <= state.time_ms - (0 if token.parent else EXPIRED_KEPT_MS)
+
+
+def _token_exists(token: Token) -> Rejected:
+    message = f"token {token.id} is already in use; generate a new one"
+    return Rejected(Reason.TOKEN_EXISTS, message, {"token": token.id})
+
+
+def _too_many(kind: str) -> Rejected:
+    message = f"the cluster has reached its limit of {RECORDS_MAX} {kind}"
+    return Rejected(Reason.QUOTA_EXCEEDED, message)
+
+
+def _union(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sorted({*first, *second}))
+
+
+def _listed(names: tuple[str, ...]) -> str:
+    return ", ".join(names) or "none"

@@ -1,0 +1,62 @@
+"""Applies a caller's command: checks the token again, then records what the command changed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from tocsin_node.core import command as commands
+from tocsin_node.core.access import AccessEvent, Actor
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.backfill import Order
+from tocsin_node.core.store.state import State
+
+_ADMINISTRATIVE = (commands.ApplyAccess, commands.RevokeToken, commands.RecordAction)
+
+
+def apply_as(
+    state: State, actor: Actor, command: commands.Command, rule: Callable[[State, Any], Result]
+) -> Result:
+    """Rejects the command if its token was revoked or expired on the way into the log."""
+    if not actor.is_root_token:
+        token = state.access.tokens.get(actor.token_id)
+        status = "revoked" if token is None else token.status(state.time_ms)
+        if status != "active":
+            return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
+    result = rule(state, command)
+    if isinstance(result, Applied) and not result.repeated:
+        administrative = isinstance(command, _ADMINISTRATIVE)
+        for target in _targets(state, command, result.value):
+            state.access.append(
+                AccessEvent(
+                    state.access.last_sequence + 1,
+                    state.index,
+                    state.time_ms,
+                    actor.principal,
+                    actor.token_id,
+                    actor.action,
+                    target,
+                    administrative,
+                )
+            )
+    return result
+
+
+def _targets(state: State, command: commands.Command, value: Any) -> Iterable[str]:
+    """Names what an applied command changed. Never includes a payload."""
+    if isinstance(command, commands.TriggerJob):
+        return [value.name]
+    if isinstance(command, commands.ApplyAccess):
+        return list(value)
+    if isinstance(command, commands.CreateJobs) and isinstance(value, str):
+        return command.names
+    if isinstance(command, commands.ApplyJobs | commands.CreateJobs):
+        jobs: list[Any] = [each.value for each in value if isinstance(each, Applied)]
+        return [job.name for job in jobs]
+    if isinstance(command, commands.CancelRuns | commands.RetryRuns | commands.SweepRuns):
+        return [name for name in command.names if name in state.changed_runs]
+    if isinstance(command, commands.SetGate | commands.PauseGate | commands.DeleteGate):
+        return [f"{command.kind} {command.name}"]
+    if isinstance(command, commands.EndBackfill) and command.change in state.wide:
+        return [Order.read(state.wide[command.change].subject).job]
+    return [getattr(command, "name", "")]
