@@ -106,10 +106,11 @@ def configuration_page() -> Iterator[str]:
     yield table(
         ("Key", "Description"), ((f"`{key}`", text) for key, text in config.REQUIRED_KEYS.items())
     )
-    for section, model in {"nodes": config.NodeConfig, **config.SECTIONS}.items():
+    models = {"nodes": config.NodeConfig, "auth": config.AuthConfig, **config.SECTIONS}
+    for section, model in models.items():
         yield f"## {section}"
         yield (model.__doc__ or "").splitlines()[0]
-        defaults = {} if section == "nodes" else model.model_validate({}).as_file()
+        defaults = {} if section not in config.SECTIONS else model.model_validate({}).as_file()
         rows = []
         for name, field in model.model_fields.items():
             key = field.alias or name

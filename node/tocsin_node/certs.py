@@ -1,29 +1,35 @@
 """Certificates of a cluster's nodes: one authority per cluster, one certificate per node.
 
-A node is named by a URI in its certificate, tocsin://<cluster id>/node/<node id>, and by nothing
-else: addresses may change. Refuses to overwrite a file, to print or return a key, and to renew in
-place: new certificates go to a new folder and are put in the old one's stead by the operator.
+Peers identify a node by the URI in its certificate, tocsin://<cluster id>/node/<node id>. Tocsin's
+clients verify the DNS name node.tocsin.invalid, so addresses can change without new certificates.
+The node's hosts are included for other clients, such as Prometheus.
 """
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import fcntl
-import os
+import ipaddress
 import ssl
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from tocsin._private_file import write_private
+from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.clock import HostClock
 
 DAYS = 825
 DAYS_MAX = 3650
+CA_DAYS = 3650
+RENEW_AFTER = 0.8  # of a certificate's lifetime
 # Hosts whose clocks differ a little accept a certificate made a moment ago.
 BACKDATED = datetime.timedelta(minutes=5)
 # From then on every start says so.
@@ -65,6 +71,46 @@ class NodeName:
         return cls(parts[2], parts[4]) if parts[2] and parts[4] else None
 
 
+@dataclass(frozen=True)
+class Pem:
+    """The content of a node's `TlsFiles`."""
+
+    ca: bytes
+    cert: bytes
+    key: bytes = field(repr=False)
+
+
+@dataclass(frozen=True)
+class Lifetime:
+    """The period in which a certificate is valid."""
+
+    start: datetime.datetime
+    end: datetime.datetime
+
+    @classmethod
+    def of(cls, certificate: x509.Certificate) -> Lifetime:
+        return cls(certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+
+    def needs_renewal(self) -> bool:
+        return _utc_now() >= self.start + (self.end - self.start) * RENEW_AFTER
+
+
+@dataclass(frozen=True)
+class Loaded:
+    """A node's validated files.
+
+    Attributes:
+        peers: the result of `contexts`.
+        https: a server context that asks for no client certificate.
+        lifetimes: of the "node" certificate, and of the "ca" that expires first.
+    """
+
+    pem: Pem
+    peers: tuple[ssl.SSLContext, ssl.SSLContext]
+    https: ssl.SSLContext
+    lifetimes: Mapping[str, Lifetime]
+
+
 def create(
     folder: Path,
     cluster_id: str,
@@ -72,6 +118,7 @@ def create(
     *,
     days: int = DAYS,
     now: datetime.datetime | None = None,
+    hosts: Mapping[str, Sequence[str]] | None = None,
 ) -> dict[str, TlsFiles]:
     """Makes an authority and a certificate per node: ca.crt, ca.key, <node>.crt, <node>.key.
 
@@ -80,8 +127,9 @@ def create(
 
     Args:
         folder: made if missing; must hold none of the files.
-        days: how long the certificates are good for, from now; 1 to 3650.
+        days: lifetime of the node certificates, 1 to 3650. The authority lasts CA_DAYS.
         now: the start of that time, with a zone; the host's clock if not given.
+        hosts: host names and IP addresses to include, by node id.
 
     Returns:
         The files of each node.
@@ -97,22 +145,28 @@ def create(
         raise CertificateError("no node ids given, or an id is not valid in a certificate")
     if len(set(names)) != len(names):
         raise CertificateError("duplicate node id")
+    if "ca" in node_ids:
+        raise CertificateError("the node id ca is reserved for the certificate authority")
     files = {name.node_id: node_files(folder, name.node_id) for name in names}
     _refuse_existing(folder, files.values())
 
-    start = (now or _utc_now()) - BACKDATED
-    valid = (start, start + BACKDATED + datetime.timedelta(days=days))
+    valid = _validity(days, now)
     ca_key = ec.generate_private_key(ec.SECP256R1())
-    ca = _authority(ca_key, cluster_id, valid)
+    ca = _authority(ca_key, cluster_id, _validity(CA_DAYS, now))
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        _write(folder / CA_KEY, _key_pem(ca_key))
-        _write(folder / CA_CERT, ca.public_bytes(serialization.Encoding.PEM))
+        write_private(folder / CA_KEY, _key_pem(ca_key))
+        write_private(folder / CA_CERT, ca.public_bytes(serialization.Encoding.PEM))
         for name in names:
             key = ec.generate_private_key(ec.SECP256R1())
-            certificate = _node_certificate(key, name, ca, ca_key, valid)
-            _write(files[name.node_id].key, _key_pem(key))
-            _write(files[name.node_id].cert, certificate.public_bytes(serialization.Encoding.PEM))
+            own_hosts = (hosts or {}).get(name.node_id, ())
+            certificate = _node_certificate(
+                key.public_key(), name, ca, ca_key, valid, hosts=own_hosts
+            )
+            write_private(files[name.node_id].key, _key_pem(key))
+            write_private(
+                files[name.node_id].cert, certificate.public_bytes(serialization.Encoding.PEM)
+            )
     except OSError as error:
         raise CertificateError(f"{error.filename or folder}: {error.strerror}") from error
     return files
@@ -175,6 +229,64 @@ def check_own(files: TlsFiles, name: NodeName, now: datetime.datetime | None = N
     return None
 
 
+def read_pem(files: TlsFiles) -> Pem:
+    """Reads a node's files without validating them. Raises CertificateError."""
+    try:
+        return Pem(files.ca.read_bytes(), files.cert.read_bytes(), files.key.read_bytes())
+    except OSError as error:
+        raise CertificateError(f"{error.filename} cannot be read: {error.strerror}") from error
+
+
+def load(files: TlsFiles, name: NodeName, *, for_api: bool) -> Loaded:
+    """Reads and validates a node's files.
+
+    Args:
+        for_api: the certificate also serves the API, so clients must be able to verify it.
+
+    Raises:
+        CertificateError: the node cannot use the files.
+    """
+    pem = read_pem(files)
+    check_own(files, name)
+    peers = contexts(files)
+    try:
+        https = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        https.load_cert_chain(files.cert, files.key, password="")
+        certificate = x509.load_pem_x509_certificate(pem.cert)
+        authorities = map(Lifetime.of, x509.load_pem_x509_certificates(pem.ca))
+    except (OSError, ValueError) as error:
+        raise CertificateError(f"{files.cert} or {files.ca} cannot be read: {error}") from error
+    if read_pem(files) != pem:
+        raise CertificateError(f"the files in {files.cert.parent} changed while they were read")
+    lifetimes = {"node": Lifetime.of(certificate), "ca": min(authorities, key=lambda ca: ca.end)}
+    _check_chain(peers, files)
+    if for_api and SERVER_NAME not in _hosts(certificate):
+        raise CertificateError(
+            f"certificate {files.cert} lacks the DNS name {SERVER_NAME}, which clients verify; "
+            "reissue it with tocsin certs renew"
+        )
+    return Loaded(pem, peers, https, lifetimes)
+
+
+def _check_chain(peers: tuple[ssl.SSLContext, ssl.SSLContext], files: TlsFiles) -> None:
+    """Runs a handshake in memory, which applies exactly the checks that a peer will."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = peers[0].wrap_bio(to_server, to_client, server_side=True)
+    client = peers[1].wrap_bio(to_client, to_server)
+    try:
+        for side in (client, server) * 3:
+            with contextlib.suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLError as error:
+        reason = getattr(error, "verify_message", error.reason)
+        raise CertificateError(f"{files.ca} does not verify {files.cert}: {reason}") from error
+
+
+def _hosts(certificate: x509.Certificate) -> list[str]:
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
+
+
 def peer_name(der: bytes) -> NodeName | None:
     """Whom a peer's certificate (DER, its chain already verified) names; None if not one node."""
     try:
@@ -200,7 +312,7 @@ def contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
             context.verify_mode = ssl.CERT_REQUIRED
             context.verify_flags |= ssl.VERIFY_X509_STRICT
             context.load_verify_locations(files.ca)
-            context.load_cert_chain(files.cert, files.key)
+            context.load_cert_chain(files.cert, files.key, password="")  # never prompts
         listening.num_tickets = 0  # Sessions are not resumed: every link proves its identity.
     except (OSError, ValueError) as error:
         raise CertificateError(
@@ -219,14 +331,6 @@ def _refuse_existing(folder: Path, nodes: Iterable[TlsFiles]) -> None:
     for path in paths:
         if path.exists():
             raise CertificateError(f"{path} already exists and will not be overwritten")
-
-
-def _write(path: Path, content: bytes) -> None:
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with os.fdopen(fd, "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(fd)
 
 
 def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -249,7 +353,7 @@ def _authority(
         encipher_only=False, decipher_only=False,
     )  # fmt: skip
     return (
-        _builder(key, name, name, valid)
+        _builder(key.public_key(), name, name, valid)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(signs, critical=True)
         .sign(key, hashes.SHA256())
@@ -257,19 +361,22 @@ def _authority(
 
 
 def _node_certificate(
-    key: ec.EllipticCurvePrivateKey,
+    key: CertificatePublicKeyTypes,
     name: NodeName,
     ca: x509.Certificate,
     ca_key: ec.EllipticCurvePrivateKey,
     valid: tuple[datetime.datetime, datetime.datetime],
+    *,
+    hosts: Iterable[str],
 ) -> x509.Certificate:
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     uri = x509.UniformResourceIdentifier(str(name))
+    names = dict.fromkeys([uri, *map(_host_name, (SERVER_NAME, *hosts))])
     return (
         _builder(key, _subject(f"tocsin node {name.node_id}"), ca.subject, valid)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-        .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()),
             critical=False,
@@ -278,8 +385,22 @@ def _node_certificate(
     )
 
 
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.removesuffix("."))
+
+
+def _validity(
+    days: int, now: datetime.datetime | None = None
+) -> tuple[datetime.datetime, datetime.datetime]:
+    now = now or _utc_now()
+    return now - BACKDATED, now + datetime.timedelta(days=days)
+
+
 def _builder(
-    key: ec.EllipticCurvePrivateKey,
+    key: CertificatePublicKeyTypes,
     subject: x509.Name,
     issuer: x509.Name,
     valid: tuple[datetime.datetime, datetime.datetime],
@@ -288,11 +409,11 @@ def _builder(
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
-        .public_key(key.public_key())
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(valid[0])
         .not_valid_after(valid[1])
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 

@@ -3,7 +3,7 @@
 The same file serves every node and every client; which node a process is, its flags say. Reading
 is strict: text never turns into a number by itself, every duration and size carries its unit,
 unknown and repeated keys are refused, and all faults are reported at once, each with its path, what
-was found and what was expected. Nothing here opens a port, makes a folder, or reads the file twice.
+was found and what was expected. Nothing here opens a port, makes a folder, or resolves a name.
 
     raft.election_timeout   500ms 1.5s 2m 1h 30d     becomes whole milliseconds, names end in _ms
     limits.payload          100B 16KiB 1MiB 1GiB     becomes bytes, names end in _bytes
@@ -11,12 +11,13 @@ was found and what was expected. Nothing here opens a port, makes a folder, or r
 data_dir and every setting in a section can be overridden by an environment variable that spells
 its path in capitals, with two underscores where the path has a dot: TOCSIN_RAFT__PROFILE=wan,
 TOCSIN_DATA_DIR=/var/lib/tocsin, TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'. Who the cluster is
-(cluster_id, nodes) cannot: clients read it from the same file and would see another cluster.
+(cluster_id, nodes, auth) cannot: clients read it from the same file and would see another cluster.
 """
 
 from __future__ import annotations
 
 import difflib
+import functools
 import ipaddress
 import os
 import re
@@ -29,6 +30,9 @@ from typing import Annotated, Any, Literal, TypeVar
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
 from tocsin._strict_yaml import Fault, Tree, join, read, shown
+from tocsin._transport.addresses import is_loopback, join_address, split_address
+from tocsin._transport.credentials import format_hash, parse_hash
+from tocsin_node.listening import ALL_INTERFACES
 
 SCHEMA_VERSION = "1"
 NODE_COUNTS = (1, 3, 5, 7)
@@ -36,7 +40,11 @@ ENVIRONMENT_PREFIX = "TOCSIN_"
 
 DAY_MS = 24 * 60 * 60 * 1000
 FIRST_INDEX_MAX = 2**60
-LOOPBACK = "a loopback address (127.0.0.0/8, ::1 or localhost) until access control exists"
+LOOPBACK = (
+    "a loopback address (127.0.0.0/8, ::1 or localhost) unless auth is enabled; "
+    "see tocsin cluster init"
+)
+LISTENERS = ("raft", "api", "http")
 
 # A profile is a pair of timings that fit each other; either value may still be given by itself.
 PROFILES: Mapping[str, Mapping[str, Tree]] = {
@@ -114,7 +122,7 @@ _DIGITS = re.compile(r"[0-9]{1,15}")
 _INDEX = re.compile(r"[0-9]{1,19}")
 _NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _FACTOR = re.compile(r"[0-9]{1,3}(?:\.[0-9]{1,3})?")
-_HOST_NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,251}[a-z0-9])?", re.IGNORECASE)
+_HOST_NAME = re.compile(r"(?=.{1,253}$)(?:(?!-)[A-Za-z0-9_-]{1,63}(?<!-)(?:\.|$))+")
 
 
 def _expected(value: object, expected: str) -> str:
@@ -172,7 +180,7 @@ def _folder(value: object) -> str:
     return value
 
 
-def _loopback_address(value: object) -> str:
+def _address(value: object) -> str:
     """Reads "host:port" into its one spelling; names are lower case, IPv6 is in brackets."""
     text = value if isinstance(value, str) else ""
     host, _, port = text.rpartition(":")
@@ -189,12 +197,27 @@ def _loopback_address(value: object) -> str:
             raise ValueError(
                 _expected(value, "a host name or an IP address before the port")
             ) from None
-        if host.lower() != "localhost":
-            raise ValueError(_expected(value, LOOPBACK)) from None
-        return f"localhost:{int(port)}"
-    if not ip.is_loopback or getattr(ip, "scope_id", None):
-        raise ValueError(_expected(value, LOOPBACK))
-    return f"[{ip}]:{int(port)}" if ip.version == 6 else f"{ip}:{int(port)}"
+        return join_address(host.lower(), int(port))
+    if getattr(ip, "scope_id", None):
+        raise ValueError(_expected(value, "an IPv6 address without a zone"))
+    return join_address(str(ip), int(port))
+
+
+def _listen(value: object) -> str | dict[str, str]:
+    if isinstance(value, dict) and set(value) <= set(LISTENERS):
+        return {key: _address(address) for key, address in value.items()}
+    try:
+        return str(ipaddress.ip_address(value if isinstance(value, str) else ""))
+    except ValueError:
+        expected = f"an IP address, or host:port for any of {', '.join(LISTENERS)}"
+        raise ValueError(_expected(value, expected)) from None
+
+
+def _hashes(value: object) -> tuple[str, ...]:
+    # The value is never quoted: it may be a token that was pasted in place of its hash.
+    if not isinstance(value, list):
+        raise ValueError("expected a list of token hashes")
+    return tuple(format_hash(parse_hash(item)) for item in value)
 
 
 # ---- sections, each as it stands in the file
@@ -226,7 +249,7 @@ def _written(name: str, value: Any) -> Any:
 
 
 Name = Annotated[str, BeforeValidator(_name)]
-Address = Annotated[str, BeforeValidator(_loopback_address)]
+Address = Annotated[str, BeforeValidator(_address)]
 Count = Annotated[int, BeforeValidator(Bounded(whole_number, "1", "1000000000"))]
 
 
@@ -235,17 +258,54 @@ class NodeConfig(_Section):
 
     id: Name = Field(description="Unique name of the node, in the same format as `cluster_id`.")
     raft_address: Address = Field(
-        alias="raft", description="Loopback address for traffic between nodes."
+        alias="raft", description="Address at which the other nodes reach this one."
     )
     api_address: Address = Field(
-        alias="api", description="Loopback address of the gRPC API for clients and workers."
+        alias="api", description="Address at which clients, workers and nodes reach the gRPC API."
     )
     http_address: Address | None = Field(
         default=None,
         alias="http",
-        description="Loopback address that serves `/metrics`. Without it, no metrics are "
-        "collected.",
+        description="Address that serves `/metrics`. Without it, no metrics are collected.",
     )
+    listen: Annotated[str | dict[str, str], BeforeValidator(_listen)] | None = Field(
+        default=None,
+        description="Local IP address to listen on, or `host:port` for each listener, such as "
+        '`{api: "10.0.0.1:9000"}`. By default the node listens on all interfaces, except that a '
+        "loopback address is used as it is.",
+    )
+
+    @property
+    def advertised(self) -> dict[str, str]:
+        """The address of each configured listener, as others dial it."""
+        addresses = {key: getattr(self, f"{key}_address") for key in LISTENERS}
+        return {key: address for key, address in addresses.items() if address is not None}
+
+    def listen_address(self, listener: str) -> str:
+        """The local address of a configured listener.
+
+        The advertised name is not resolved for this: on its own host it may be unknown, belong to
+        a NAT gateway, or map to 127.0.1.1.
+        """
+        advertised = self.advertised[listener]
+        _, port = split_address(advertised)
+        if isinstance(self.listen, str):
+            return join_address(self.listen, port)
+        default = advertised if is_loopback(advertised) else join_address(ALL_INTERFACES, port)
+        return (self.listen or {}).get(listener, default)
+
+
+class AuthConfig(_Section):
+    """Enables TLS and tokens on the API. Required for any address that is not loopback."""
+
+    admins: Annotated[tuple[str, ...], BeforeValidator(_hashes)] = Field(
+        description="Hashes of the root admin tokens, each `sha256:` and 64 hex digits. A running "
+        "node reloads this list."
+    )
+
+    @property
+    def hashes(self) -> frozenset[bytes]:
+        return frozenset(map(parse_hash, self.admins))
 
 
 class RaftConfig(_Section):
@@ -277,7 +337,7 @@ class RaftConfig(_Section):
         default=None,
         description="Directory with `ca.crt` and the node's `<id>.crt` and `<id>.key`, "
         "relative to this file. If unset, certificates are created in "
-        "`data_dir/certs` on first start.",
+        "`data_dir/certs` on first start. Required with `auth`.",
     )
     segment_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4MiB", "1GiB"))] = Field(
         default=16 * 1024**2,
@@ -457,6 +517,7 @@ class Config:
     retry: RetryConfig
     limits: LimitsConfig
     log: LogConfig
+    auth: AuthConfig | None = None
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -492,6 +553,14 @@ class Config:
             "nodes": [node.as_file() for node in self.nodes],
             "data_dir": str(self.data_dir),
             **{name: getattr(self, name).as_file() for name in SECTIONS},
+            **({"auth": self.auth.as_file()} if self.auth else {}),
+        }
+
+    def hosts(self) -> dict[str, list[str]]:
+        """The advertised host names and IP addresses by node id."""
+        return {
+            node.id: sorted({split_address(address)[0] for address in node.advertised.values()})
+            for node in self.nodes
         }
 
     def raft_addresses(self) -> dict[str, str]:
@@ -510,8 +579,30 @@ def load(path: str | os.PathLike[str], env: Mapping[str, str] = os.environ) -> C
         ConfigError: with every fault of the file and of the overrides.
     """
     file = Path(os.path.abspath(path))
+    return parse(_read_file(file), path=file, env=env)
+
+
+def load_auth(path: Path) -> AuthConfig:
+    """Reads only `auth:`, so that a wrong value elsewhere does not delay a revocation.
+
+    Raises:
+        ConfigError: the section is missing or invalid.
+    """
+    return _parse_auth(_read_file(path), path)
+
+
+@functools.lru_cache(maxsize=1)  # The file is polled and rarely changes.
+def _parse_auth(text: str, path: Path) -> AuthConfig:
+    tree, faults = read(text)
+    auth = None if faults else _auth(tree.get("auth") if isinstance(tree, dict) else None, faults)
+    if auth is None:
+        raise ConfigError(str(path), faults)
+    return auth
+
+
+def _read_file(file: Path) -> str:
     try:
-        text = file.read_text(encoding="utf-8")
+        return file.read_text(encoding="utf-8")
     except OSError as error:
         fault = Fault(
             "", f"cannot be read ({error.strerror}), expected a cluster.yaml: pass -c FILE"
@@ -520,7 +611,6 @@ def load(path: str | os.PathLike[str], env: Mapping[str, str] = os.environ) -> C
     except UnicodeDecodeError as error:
         fault = Fault("", f"got bytes that are not UTF-8 at {error.start}, expected UTF-8 text")
         raise ConfigError(str(file), [fault]) from error
-    return parse(text, path=file, env=env)
 
 
 def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
@@ -539,7 +629,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     if tree.get("version") != SCHEMA_VERSION:
         faults.append(Fault("version", _expected(tree.get("version"), SCHEMA_VERSION)))
     cluster_id = _text(tree, "cluster_id", _name, faults)
-    nodes = _nodes(tree.get("nodes"), faults)
+    nodes = _nodes(tree.get("nodes"), faults, secured="auth" in tree)
     data_dir = _text(tree, "data_dir", _folder, faults)
     raft = _section(tree, "raft", RaftConfig, faults)
     scheduler = _section(tree, "scheduler", SchedulerConfig, faults)
@@ -547,6 +637,11 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     retry = _section(tree, "retry", RetryConfig, faults)
     limits = _section(tree, "limits", LimitsConfig, faults)
     log = _section(tree, "log", LogConfig, faults)
+    auth = _auth(tree["auth"], faults) if "auth" in tree else None
+    if auth is not None and raft.certs is None and not faults:
+        # Otherwise each host would create its own CA, and no two nodes would trust each other.
+        expected = "the certificate folder, which auth requires; see tocsin cluster init"
+        faults.append(Fault("raft.certs", _expected(None, expected)))
     _check_raft(raft, faults)
     if retry.initial_ms > retry.max_ms:
         faults.append(
@@ -568,6 +663,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         retry=retry,
         limits=limits,
         log=log,
+        auth=auth,
     )
 
 
@@ -587,7 +683,7 @@ REQUIRED_KEYS = {
     "data_dir": "Directory for the log and snapshots, absolute or relative to this file. "
     "Each node uses `data_dir/<id>`.",
 }
-_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS)
+_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS, "auth")
 
 _SectionT = TypeVar("_SectionT", bound=_Section)
 
@@ -654,7 +750,11 @@ def _section(
     return model.model_validate({}) if found is None else found
 
 
-def _nodes(raw: Tree, faults: list[Fault]) -> list[NodeConfig]:
+def _auth(raw: Tree, faults: list[Fault]) -> AuthConfig | None:
+    return _validated(AuthConfig, raw if isinstance(raw, dict) else {}, "auth", faults)
+
+
+def _nodes(raw: Tree, faults: list[Fault], *, secured: bool) -> list[NodeConfig]:
     if not isinstance(raw, list) or not raw:
         faults.append(
             Fault("nodes", _expected(raw, "a list of {id: n1, raft: host:port, api: host:port}"))
@@ -668,9 +768,34 @@ def _nodes(raw: Tree, faults: list[Fault]) -> list[NodeConfig]:
                 "failures than the odd number below it",
             )
         )
-    nodes = [_validated(NodeConfig, item, join("nodes", n), faults) for n, item in enumerate(raw)]
+    nodes = []
+    for index, item in enumerate(raw):
+        path = join("nodes", index)
+        node = _validated(NodeConfig, item, path, faults)
+        if isinstance(item, dict):
+            _check_advertised(item, path, faults, secured=secured)
+        if node is None:
+            continue
+        nodes.append(node)
+        local = map(node.listen_address, node.advertised)
+        if node.listen and not secured and not all(map(is_loopback, local)):
+            faults.append(Fault(f"{path}.listen", _expected(node.listen, LOOPBACK)))
     _check_distinct(raw, faults)
-    return [node for node in nodes if node is not None]
+    return nodes
+
+
+def _check_advertised(
+    node: dict[str, Tree], path: str, faults: list[Fault], *, secured: bool
+) -> None:
+    for key in LISTENERS:
+        address = _readable(node.get(key), _address)
+        if address is None or is_loopback(address):
+            continue
+        if not secured:
+            faults.append(Fault(f"{path}.{key}", _expected(node[key], LOOPBACK)))
+        elif split_address(address)[0] in ("0.0.0.0", ALL_INTERFACES):  # noqa: S104 - refused
+            expected = "an address that other hosts can dial; a wildcard belongs under listen"
+            faults.append(Fault(f"{path}.{key}", _expected(node[key], expected)))
 
 
 def _check_distinct(raw: list[Tree], faults: list[Fault]) -> None:
@@ -684,8 +809,8 @@ def _check_distinct(raw: list[Tree], faults: list[Fault]) -> None:
         if node_id is not None and ids.setdefault(node_id, f"{path}.id") != f"{path}.id":
             found = f"got {node_id!r}, already used by {ids[node_id]}; expected a unique id"
             faults.append(Fault(f"{path}.id", found))
-        for key in ("raft", "api", "http"):
-            address = _readable(node.get(key), _loopback_address)
+        for key in LISTENERS:
+            address = _readable(node.get(key), _address)
             sockets = _sockets(address) if address is not None else []
             taken = next((bound[socket] for socket in sockets if socket in bound), None)
             if taken is not None:

@@ -11,22 +11,28 @@ import errno
 import socket
 import sys
 from collections.abc import Callable
+from typing import Any
 
 import grpc
 
+from tocsin._transport.addresses import split_address
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.api.registration import register_services
+from tocsin_node.certs import CertificateError
 from tocsin_node.clock import Clock, ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.group import RaftGroup
+from tocsin_node.listening import ALL_INTERFACES
 from tocsin_node.metrics import Metrics
 from tocsin_node.raft.engine import (
     AddressInUse,
     AddressRefused,
     Engine,
+    TlsRefused,
 )
+from tocsin_node.reloading import NodeCertificates, Reloaded, RootAdmins
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
@@ -74,6 +80,9 @@ class Server:
     ) -> None:
         self.node = config.node(node_id)
         self.config = config
+        self.root_admins = RootAdmins(config, node_id)
+        self.certificates: NodeCertificates | None = None  # loaded by `start`
+        self._polling: list[asyncio.Task[None]] = []
         self.health = Health()
         self.group = group = RaftGroup(
             config,
@@ -108,7 +117,8 @@ class Server:
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         use_packaged_zones()
         # Asked before anything is touched; the port itself is taken when there is a node behind it.
-        await _refuse_port_in_use(self.node.id, self.node.api_address)
+        await _refuse_port_in_use(self.node.id, self.node.listen_address("api"))
+        certificates = self.certificates = self._load_certificates()
         # Before there is a state, since what services derive from it is then built along with it.
         api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
         self.register(api)
@@ -116,7 +126,7 @@ class Server:
         try:
             if self.metrics is not None:
                 self.metrics.start()
-            self._bind(api)
+            self._bind(api, certificates)
             self._api = api
             await api.start()
         except BaseException:
@@ -125,9 +135,14 @@ class Server:
             await self.group.engine.stop()
             raise
         self.group.leadership.start()
+        self._poll("certificate", certificates)
+        if self.config.auth is not None:
+            self._poll("root_admins", self.root_admins)
 
     async def stop(self) -> None:
         """Stops the node; calls under way get a moment to finish."""
+        for task in self._polling:
+            task.cancel()
         await self.health.shut_down()
         if self.metrics is not None:
             await self.metrics.stop()
@@ -145,24 +160,63 @@ class Server:
         register_services(self._services, server)
         self.health.register(server)
 
-    def _bind(self, server: grpc.aio.Server) -> None:
-        """Takes the port of the API, which answers once it is started."""
-        address = self.node.api_address
+    def _load_certificates(self) -> NodeCertificates:
         try:
-            port = server.add_insecure_port(address)
+            certificates = NodeCertificates(self.config, self.node.id)
+        except CertificateError as error:
+            raise TlsRefused(str(error)) from error
+
+        def use() -> None:
+            if self.config.auth is not None:
+                self._forwarder.trust(certificates.current.pem.ca)
+
+        use()
+        certificates.listeners.append(use)
+        return certificates
+
+    def _poll(self, alarm_kind: str, files: Reloaded[Any]) -> None:
+        self.group.replica.alarms.add(alarm_kind, files.alarms)
+        self._polling.append(asyncio.create_task(files.poll()))
+
+    def _bind(self, server: grpc.aio.Server, certificates: NodeCertificates) -> None:
+        """Takes the port of the API, which answers once it is started."""
+        address = self.node.listen_address("api")
+        try:
+            if self.config.auth is None:
+                port = server.add_insecure_port(address)
+            else:
+                port = server.add_secure_port(address, _server_credentials(certificates))
         except RuntimeError:
             port = 0  # so do older releases of grpc say it
         if not port:
             raise _address_in_use(self.node.id, address)
 
 
+def _server_credentials(certificates: NodeCertificates) -> grpc.ServerCredentials:
+    """TLS credentials that follow reloads. Established connections are not affected."""
+    serving = certificates.current.pem
+
+    def configuration() -> Any:
+        return grpc.ssl_server_certificate_configuration([(serving.key, serving.cert)])
+
+    def before_handshake() -> Any:
+        nonlocal serving
+        previous, serving = serving, certificates.current.pem
+        return None if serving is previous else configuration()
+
+    return grpc.dynamic_ssl_server_credentials(configuration(), before_handshake)
+
+
 async def _refuse_port_in_use(node_id: str, address: str) -> None:
     """Tries every socket that the address means: grpc is content with one that is free."""
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     loop = asyncio.get_running_loop()
     try:
         found = await loop.getaddrinfo(
-            host.strip("[]"), int(port), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            None if host == ALL_INTERFACES else host,
+            port,
+            type=socket.SOCK_STREAM,
+            flags=socket.AI_PASSIVE,
         )
     except OSError as error:
         raise AddressRefused(f"API address {address} of node {node_id}: {error}") from error

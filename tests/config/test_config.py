@@ -193,13 +193,13 @@ logs: {level: info}
     )
     assert found == [
         "logs: got an unknown key, expected one of version, cluster_id, nodes, data_dir, raft, "
-        "scheduler, leases, retry, limits, log; did you mean log?",
+        "scheduler, leases, retry, limits, log, auth; did you mean log?",
         "version: got '2', expected 1",
         "cluster_id: got 'No', expected 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit",
         "nodes: got 4 nodes, expected 1, 3, 5 or 7: an even number tolerates no more failures than "
         "the odd number below it",
         "nodes[0].api: got '10.0.0.1:7102', expected a loopback address (127.0.0.0/8, ::1 or "
-        "localhost) until access control exists",
+        "localhost) unless auth is enabled; see tocsin cluster init",
         "nodes[1].api: got '127.0.0.1:70000', expected host:port with a port from 1 to 65535",
         "nodes[3].id: got nothing, expected a value",
         "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http; "
@@ -365,7 +365,7 @@ def test_text_never_turns_into_something_else() -> None:
     ("text", "fault"),
     [
         ("", "got nothing, expected the keys version, cluster_id, nodes, data_dir, raft, "
-         "scheduler, leases, retry, limits, log"),
+         "scheduler, leases, retry, limits, log, auth"),
         ("version: 1\nversion: 1",
          "version: got the key again on line 2 after line 1, expected it once"),
         ("a: &x 1\nb: *x", "line 1, column 4: got text that is not YAML (anchors and aliases are "

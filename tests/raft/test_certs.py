@@ -23,7 +23,10 @@ def test_every_node_gets_a_certificate_that_names_it(tmp_path):
         certificate = x509.load_pem_x509_certificate(files.cert.read_bytes())
         certificate.verify_directly_issued_by(ca)
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        assert [name.value for name in names] == [f"tocsin://c1/node/{node_id}"]
+        assert [name.value for name in names] == [
+            f"tocsin://c1/node/{node_id}",
+            "node.tocsin.invalid",
+        ]
         assert certificate.not_valid_after_utc == NOW + datetime.timedelta(days=90)
         key = certificate.public_key()
         assert isinstance(key, ec.EllipticCurvePublicKey)

@@ -19,6 +19,8 @@ import pytest
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
+from tocsin._transport import credentials
+from tocsin._transport.channel import open_channel
 from tocsin.v1 import (
     calendar_pb2_grpc,
     cluster_pb2_grpc,
@@ -28,6 +30,7 @@ from tocsin.v1 import (
     worker_pb2_grpc,
 )
 from tocsin_node.config import Config, parse
+from tocsin_node.provision import ADMIN_FILE, secure_in_place
 from tocsin_node.server import Server
 
 DEADLINE_S = 20.0
@@ -71,8 +74,15 @@ def config_text(nodes: int, *, more: str = "") -> str:
     return "\n".join(lines) + "\n"
 
 
-def config(folder: Path, nodes: int = 1, *, more: str = "") -> Config:
-    return parse(config_text(nodes, more=more), path=folder / "cluster.yaml", env={})
+def config(folder: Path, nodes: int = 1, *, more: str = "", secured: bool = False) -> Config:
+    """With `secured`, also writes cluster.yaml, certs/ and admin.cred into the folder."""
+    text, path = config_text(nodes, more=more), folder / "cluster.yaml"
+    if secured:
+        folder.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        secure_in_place(path)
+        text = path.read_text()
+    return parse(text, path=path, env={})
 
 
 async def until(condition: Callable[[], Any]) -> None:
@@ -82,12 +92,32 @@ async def until(condition: Callable[[], Any]) -> None:
             await asyncio.sleep(0.002)
 
 
+class TokenChannel:
+    """A channel that adds a bearer token to every call."""
+
+    def __init__(self, channel, token):
+        self._channel = channel
+        self._header = ("authorization", f"Bearer {token}")
+
+    def __getattr__(self, name):
+        found = getattr(self._channel, name)
+        if not name.startswith(("unary_", "stream_")):
+            return found
+
+        def method(*args, **kwargs):
+            call = found(*args, **kwargs)
+            return lambda *a, metadata=(), **k: call(*a, metadata=(*metadata, self._header), **k)
+
+        return method
+
+
 class Stubs:
     """One node, as a client of its own channel sees it."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, ca: str = "", token: str = "") -> None:
         self.address = address
-        self.channel = grpc.aio.insecure_channel(address)
+        channel = open_channel(address, ca.encode()) if ca else grpc.aio.insecure_channel(address)
+        self.channel: Any = TokenChannel(channel, token) if token else channel
         self.jobs: Any = job_pb2_grpc.JobServiceStub(self.channel)
         self.runs: Any = run_pb2_grpc.RunServiceStub(self.channel)
         self.workers: Any = worker_pb2_grpc.WorkerServiceStub(self.channel)
@@ -102,12 +132,25 @@ class Cluster:
     stubs: dict[str, Stubs] = field(default_factory=dict)
     fatal: list[BaseException] = field(default_factory=list)
 
+    @property
+    def admin_file(self) -> Path:
+        """The root admin's credential file of a secured cluster."""
+        return self.config.path.with_name(ADMIN_FILE)
+
+    def connect(self, node_id: str, token: str | None = None) -> Stubs:
+        """A new channel, which the caller closes. Token None is the root admin's; "" is none."""
+        address = self.config.node(node_id).api_address
+        if self.config.auth is None:
+            return Stubs(address)
+        admin = credentials.read(self.admin_file)
+        return Stubs(address, admin.ca, admin.token if token is None else token)
+
     async def start(self) -> None:
         for node_id in self.config.node_ids:
             server = Server(self.config, node_id, on_fatal=self.fatal.append)
             await server.start()
             self.servers[node_id] = server
-            self.stubs[node_id] = Stubs(server.node.api_address)
+            self.stubs[node_id] = self.connect(node_id)
         await until(lambda: any(self.serving()))
 
     async def stop(self) -> None:

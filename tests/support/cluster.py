@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator
@@ -31,7 +30,7 @@ class Cluster:
         self.scratch = scratch
 
     def client(self) -> AsyncClient:
-        return AsyncClient(str(self.scratch.config))
+        return AsyncClient(str(self.scratch.config), credentials=self.scratch.credentials)
 
     def start(self) -> None:
         for node_id in self.scratch.node_ids:
@@ -71,7 +70,7 @@ class Cluster:
         """The command line, as a user runs it."""
         return subprocess.run(
             [sys.executable, "-m", "tocsin", "-c", str(self.scratch.config), *arguments],
-            env={k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")},
+            env=self.scratch.client_environment(),
             capture_output=True,
             text=True,
             timeout=PATIENCE_S,
@@ -80,9 +79,11 @@ class Cluster:
 
 
 @contextmanager
-def running(folder: Path, nodes: int) -> Iterator[Cluster]:
+def running(folder: Path, nodes: int, *, secured: bool = False) -> Iterator[Cluster]:
     """A started cluster of n1, n2, ... that is stopped in the end."""
-    scratch = Scratch(folder, [f"n{number + 1}" for number in range(nodes)], SETTINGS)
+    scratch = Scratch(
+        folder, [f"n{number + 1}" for number in range(nodes)], SETTINGS, secured=secured
+    )
     try:
         cluster = Cluster(scratch)
         cluster.start()

@@ -24,6 +24,8 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
 from tocsin._transport import retry as _retry
+from tocsin._transport.credentials import SERVER_NAME, CredentialFile
+from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.v1 import (
@@ -71,6 +73,8 @@ CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     # Nodes are peers on one network; a web proxy in the environment is not meant for them.
     ("grpc.enable_http_proxy", 0),
+    # By default, a name that has moved to another address is not looked up again for 30 s.
+    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
 )
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
@@ -79,43 +83,76 @@ _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
 
 
-def resolve(endpoints: str | Path | Sequence[str] | None) -> Nodes:
+def resolve(
+    endpoints: str | Path | Sequence[str] | None, credentials: str | Path | None = None
+) -> Nodes:
     """API address by node id; without ids, an address stands for its own.
 
     Args:
         endpoints: path of a cluster.yaml; addresses, as a list or separated by commas; or None for
-            $TOCSIN_ENDPOINTS, else ./cluster.yaml.
+            $TOCSIN_ENDPOINTS, else those of the credential file, else ./cluster.yaml.
+        credentials: path of a credential file, or "" for none. None means $TOCSIN_CREDENTIALS,
+            unless the endpoints are a cluster file without `auth:`.
 
     Raises:
         ConfigError: there is no such file, or nothing usable in it.
     """
+    path = os.environ.get(CREDENTIALS_VARIABLE) if credentials is None else credentials
+    if endpoints is None:
+        endpoints = os.environ.get(ENDPOINTS_VARIABLE) or None
+    if endpoints is None and path:
+        file = CredentialFile(path)
+        own = file.current()
+        return Nodes(own.endpoints, cluster_id=own.cluster_id, credentials=file)
+
     from tocsin._transport import cluster_file  # noqa: PLC0415 - reads YAML, which few programs need
 
     if endpoints is None:
-        endpoints = os.environ.get(ENDPOINTS_VARIABLE) or _default_file()
+        endpoints = _default_file()
     if not isinstance(endpoints, str | Path):
         endpoints = ",".join(endpoints)
     try:
         found = cluster_file.endpoints(endpoints)
     except ValueError as error:
         raise ConfigError(str(error)) from error
-    return Nodes(found.api, cluster_id=found.cluster_id)
+    if found.secured and not path:
+        raise ConfigError(
+            f"cluster {found.cluster_id} requires credentials: set ${CREDENTIALS_VARIABLE} to the "
+            "path of a credential file"
+        )
+    if not path or (found.secured is False and credentials is None):
+        return Nodes(found.api, cluster_id=found.cluster_id)
+    file = CredentialFile(path)
+    cluster_id = file.current().cluster_id
+    if found.cluster_id not in (None, cluster_id):
+        raise ConfigError(
+            f"{path} is for cluster {cluster_id}, but {endpoints} describes {found.cluster_id}"
+        )
+    return Nodes(found.api, cluster_id=cluster_id, credentials=file)
 
 
 class Nodes(dict[str, str]):
-    """API address by node id, and the cluster that they are to be of, where that is known."""
+    """API address by node id, with the cluster's id and the credentials if there are any."""
 
-    def __init__(self, nodes: Mapping[str, str], *, cluster_id: str | None = None) -> None:
+    def __init__(
+        self,
+        nodes: Mapping[str, str],
+        *,
+        cluster_id: str | None = None,
+        credentials: CredentialFile | None = None,
+    ) -> None:
         super().__init__(nodes)
         self.cluster_id = cluster_id
+        self.credentials = credentials
 
 
 def _default_file() -> Path:
     path = Path(ENDPOINTS_FILE)
     if not path.is_file():
         raise ConfigError(
-            f"no cluster is configured: set ${ENDPOINTS_VARIABLE} to host:port,host:port or to a "
-            f"file, pass endpoints, or run in a directory that contains {ENDPOINTS_FILE}"
+            f"no cluster is configured: set ${CREDENTIALS_VARIABLE} to a credential file, set "
+            f"${ENDPOINTS_VARIABLE} to host:port,host:port or to a cluster file, pass endpoints, "
+            f"or run in a directory that contains {ENDPOINTS_FILE}"
         )
     return path
 
@@ -181,11 +218,14 @@ class Pool:
     ) -> None:
         self.nodes = dict(nodes)
         self._cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
+        self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
+        self._in_use = self.credentials.current() if self.credentials else None
+        self._uses_file_endpoints = self._in_use is not None and self._in_use.endpoints == nodes
         self.leader: str | None = None
         self.tells = True  # of each other leader, in the log
         self._told: str | None = None
         self._uniform = uniform
-        self._dial_address = dial or _network
+        self._dial_address = dial
         # First time of each change, UTC milliseconds; a plain dict is slow at giving up its oldest.
         self._sent: OrderedDict[str, int] = OrderedDict()
         self._turn = int(uniform(0, len(self.nodes) - 1e-9))
@@ -269,7 +309,7 @@ class Pool:
                 if started
                 else max(0.05, min(_retry.TRY_TIMEOUT, deadline - time.monotonic()))
             )
-            call = method(self._dial(target))(request(), metadata=self._meant())
+            call = method(self._dial(target))(request(), metadata=self._metadata())
             try:
                 while True:
                     # Not wait_for: on Python 3.11 it loses a cancellation that comes with a result.
@@ -313,7 +353,7 @@ class Pool:
         Raises:
             ApiError: the node refused, broke off, or fell silent.
         """
-        call = method(self._dial(node))(request)
+        call = method(self._dial(node))(request, metadata=self._metadata())
         failure: Failure | None = None
         try:
             while True:
@@ -332,12 +372,12 @@ class Pool:
 
     def session(self, node: str) -> SessionStream:
         """Opens a worker session with one node; nothing is sent before the first frame."""
-        call: Any = self._dial(node).workers.Session(metadata=self._meant())
+        call: Any = self._dial(node).workers.Session(metadata=self._metadata())
         return SessionStream(self, node, call)
 
     def triggers(self, node: str) -> TriggerStream:
         """Opens a stream of triggers to one node."""
-        call: Any = self._dial(node).jobs.StreamTriggers(metadata=self._meant())
+        call: Any = self._dial(node).jobs.StreamTriggers(metadata=self._metadata())
         return TriggerStream(self, node, call)
 
     def pick(self, avoid: str | None = None) -> str:
@@ -389,14 +429,32 @@ class Pool:
     def _dial(self, node: str) -> Stubs:
         owner = (os.getpid(), asyncio.get_running_loop())
         if self._owner != owner:
-            if self._dial_address is _network:
+            if self._dial_address is None:
                 _Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._stubs = owner, {}
+        self._refresh_credentials()
         address = self.nodes[node]
         dialled = self._stubs.get(node)
         if dialled is None or dialled[0] != address:
-            self._stubs[node] = dialled = (address, Stubs(self._dial_address(address)))
+            self._stubs[node] = dialled = (address, Stubs(self._open(address)))
         return dialled[1]
+
+    def _open(self, address: str) -> grpc.aio.Channel:
+        if self._dial_address is not None:
+            return self._dial_address(address)
+        return open_channel(address, self._in_use.ca.encode() if self._in_use else None)
+
+    def _refresh_credentials(self) -> None:
+        """Applies changes to the credential file. Open streams keep their channels."""
+        if self.credentials is None or self._in_use is None:
+            return
+        previous, self._in_use = self._in_use, self.credentials.current()
+        if self._in_use is previous:
+            return
+        if self._in_use.ca != previous.ca:
+            self._stubs = {}
+        if self._uses_file_endpoints:
+            self.nodes.update(self._in_use.endpoints)
 
     async def _try(
         self,
@@ -409,7 +467,7 @@ class Pool:
             call = method(self._dial(node))(
                 request,
                 timeout=max(within, 0.001),
-                metadata=(*self._meant(), *self._first_sent(request)),
+                metadata=(*self._metadata(), *self._first_sent(request)),
             )
             response = await call
             self._learn_from(node, await call.initial_metadata(), await call.trailing_metadata())
@@ -417,9 +475,12 @@ class Pool:
             return self._decode(node, error)
         return response
 
-    def _meant(self) -> tuple[tuple[str, str], ...]:
-        """The cluster that is meant: a node of another one refuses the call before it does any."""
-        return () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
+    def _metadata(self) -> tuple[tuple[str, str], ...]:
+        """The token, and the cluster id, so that a node of another cluster refuses the call."""
+        cluster = () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
+        if self._in_use is None:
+            return cluster
+        return (*cluster, ("authorization", f"Bearer {self._in_use.token}"))
 
     def _first_sent(self, request: object) -> tuple[tuple[str, str], ...]:
         """When a change was first sent, so that the cluster never takes an old one for a new one.
@@ -491,8 +552,13 @@ class Pool:
         )
 
 
-def _network(address: str) -> grpc.aio.Channel:
-    return grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
+def open_channel(address: str, ca: bytes | None = None) -> grpc.aio.Channel:
+    """A channel to a node: TLS verified against the PEM bundle `ca`, or plaintext without one."""
+    target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
+    if ca is None:
+        return grpc.aio.insecure_channel(target, options=CHANNEL_OPTIONS)
+    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", SERVER_NAME))
+    return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca), options=options)
 
 
 class Stream(Generic[_Req, _Resp]):

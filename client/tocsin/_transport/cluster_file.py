@@ -1,22 +1,21 @@
 """Where a client finds its cluster: from cluster.yaml, or from a list of API addresses.
 
-A client reads nodes[].id, nodes[].api and cluster_id and nothing else, so an old client keeps
+A client reads only nodes[].id, nodes[].api, cluster_id and the auth key, so an old client keeps
 working with a newer file, and the client install needs no validation library. Whether the rest of
 the file is right is for the node to say (tocsin_node.config). No address is contacted here.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
 
 from tocsin._strict_yaml import Fault, Tree, read, shown
+from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError
 
-_ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})")
 _YAML_SUFFIXES = (".yaml", ".yml")
 
 
@@ -43,10 +42,12 @@ class ClusterFile:
         cluster_id: the id that nodes must answer with; None when only addresses were given.
         api: API addresses ("host:port") by node id, in the order of the file. When only addresses
             were given the ids are not known yet, and each address stands for its own id.
+        secured: whether the file has `auth:`; None when only addresses were given.
     """
 
     cluster_id: str | None
     api: Mapping[str, str]
+    secured: bool | None = None
 
 
 def endpoints(path_or_endpoints: str | Path) -> ClusterFile:
@@ -97,7 +98,8 @@ def _from_file(path: Path) -> ClusterFile:
     cluster_id, api = _pick(tree, faults) if not faults else (None, {})
     if faults:
         raise ClusterFileError(str(path), faults, "use the same cluster.yaml as the nodes")
-    return ClusterFile(cluster_id=cluster_id, api=MappingProxyType(api))
+    secured = isinstance(tree, dict) and "auth" in tree
+    return ClusterFile(cluster_id=cluster_id, api=MappingProxyType(api), secured=secured)
 
 
 def _pick(tree: Tree, faults: list[Fault]) -> tuple[str | None, dict[str, str]]:
@@ -127,7 +129,6 @@ def _pick(tree: Tree, faults: list[Fault]) -> tuple[str | None, dict[str, str]]:
 
 
 def _address_problem(address: Tree) -> str | None:
-    found = _ADDRESS.fullmatch(address) if isinstance(address, str) else None
-    if found and 1 <= int(found[2]) <= 65535:
+    if is_address(address):
         return None
     return f"got {shown(address)}, expected host:port with a port from 1 to 65535"

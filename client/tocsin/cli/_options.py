@@ -30,6 +30,7 @@ class Settings:
     Attributes:
         endpoints: `host:port,...`; None: not given.
         config: a cluster.yaml; None: not given.
+        credentials: path of a credential file; None: not given.
         output: one of FORMATS.
         timeout_s: how long one call may take.
         open_client: makes the client; tests put their own here.
@@ -37,6 +38,7 @@ class Settings:
 
     endpoints: str | None = None
     config: Path | None = None
+    credentials: str | None = None
     output: str = "table"
     timeout_s: float = TIMEOUT_S
     open_client: Callable[[Settings], Client] | None = None
@@ -52,7 +54,7 @@ class Settings:
         # Late: neither help nor `up` needs grpc.
         from tocsin.client import Client  # noqa: PLC0415
 
-        return Client(self.target, timeout=self.timeout_s)
+        return Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
 
     @property
     def target(self) -> str | None:
@@ -69,7 +71,7 @@ pass_settings = click.make_pass_decorator(Settings, ensure=True)
 
 
 def global_options(function: Function) -> Function:
-    """--config, --endpoints, --output, --utc or --local, and --timeout."""
+    """--config, --endpoints, --credentials, --output, --utc or --local, and --timeout."""
     return config_option(endpoint_option(output_option(zone_option(timeout_option(function)))))
 
 
@@ -91,6 +93,15 @@ def config_option(function: Function) -> Function:
 
 
 def endpoint_option(function: Function) -> Function:
+    """--endpoints and --credentials."""
+    function = click.option(
+        "--credentials",
+        type=click.Path(dir_okay=False),
+        metavar="FILE",
+        help="Credential file of a secured cluster.  [env: TOCSIN_CREDENTIALS]",
+        callback=_remember_credentials,
+        expose_value=False,
+    )(function)
     return click.option(
         "-e",
         "--endpoints",
@@ -164,6 +175,13 @@ def _remember_endpoints(ctx: click.Context, parameter: click.Parameter, value: s
     if value is not None:
         settings = ctx.ensure_object(Settings)
         settings.config, settings.endpoints = None, value
+
+
+def _remember_credentials(
+    ctx: click.Context, parameter: click.Parameter, value: str | None
+) -> None:
+    if value is not None:
+        ctx.ensure_object(Settings).credentials = value
 
 
 def _remember_output(ctx: click.Context, parameter: click.Parameter, value: str | None) -> None:

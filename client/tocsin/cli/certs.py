@@ -13,6 +13,14 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.node import checked_config
 
+days_option = click.option(
+    "--days",
+    type=Whole(1, 3650),
+    default=825,
+    show_default=True,
+    help="Validity period of the node certificates in days.",
+)
+
 
 @click.group()
 @global_options
@@ -27,13 +35,7 @@ def certs() -> None:
 
 @certs.command(short_help="Create a CA and a certificate for each node.")
 @click.argument("folder", type=click.Path(path_type=Path))
-@click.option(
-    "--days",
-    type=Whole(1, 3650),
-    default=825,
-    show_default=True,
-    help="Validity period in days.",
-)
+@days_option
 @global_options
 @pass_settings
 def create(settings: Settings, /, *, folder: Path, days: int) -> None:
@@ -52,7 +54,9 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
     config = checked_config(settings.cluster_file)
     module = importlib.import_module("tocsin_node.certs")
     try:
-        made = module.create(folder, config.cluster_id, config.node_ids, days=days)
+        made = module.create(
+            folder, config.cluster_id, config.node_ids, days=days, hosts=config.hosts()
+        )
     except module.CertificateError as error:
         raise BadInput(str(error)) from error
     click.echo(f"created a CA and {len(made)} certificates in {folder}, valid for {days} days")

@@ -14,6 +14,7 @@ import click
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli.cluster_init import init
 from tocsin.cli.tzdata import tzdata
 from tocsin.errors import ApiError, NoLeader, Unavailable
 from tocsin.types import Backup, ClusterStatus, Member, NodeRole, Restored
@@ -42,6 +43,7 @@ def cluster() -> None:
     """
 
 
+cluster.add_command(init)
 cluster.add_command(tzdata)
 
 

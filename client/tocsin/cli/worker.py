@@ -118,7 +118,11 @@ def shell(
     )
     _check_target(settings)
     create_shell_worker(
-        settings.target, queues=queues or ("default",), slots=slots, worker_id=worker_id
+        settings.target,
+        credentials=settings.credentials,
+        queues=queues or ("default",),
+        slots=slots,
+        worker_id=worker_id,
     ).run()
 
 
@@ -199,6 +203,7 @@ def http_(
     _check_target(settings)
     create_http_worker(
         settings.target,
+        credentials=settings.credentials,
         queues=queues or ("default",),
         slots=slots,
         worker_id=worker_id,
@@ -308,6 +313,7 @@ def notify(settings: Settings, /, **options: Any) -> None:
     try:
         sender = create_notify_worker(
             settings.target,
+            credentials=settings.credentials,
             queues=options["queues"] or (QUEUE,),
             slots=options["slots"],
             worker_id=options["worker_id"],
@@ -490,4 +496,4 @@ def _check_target(settings: Settings) -> None:
     """Raises ConfigError, where the worker itself would end the process without our hint."""
     from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
 
-    resolve(settings.target)
+    resolve(settings.target, settings.credentials)

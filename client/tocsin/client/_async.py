@@ -33,19 +33,30 @@ class AsyncClient(
 
     Args:
         endpoints: path of a cluster.yaml, or API addresses "host:port" (a list, or one text with
-            commas); None: $TOCSIN_ENDPOINTS, else ./cluster.yaml. The test kit passes nodes.
+            commas); None: $TOCSIN_ENDPOINTS, else those of the credential file, else
+            ./cluster.yaml. The test kit passes nodes.
         timeout: seconds for a call with all its tries.
+        credentials: path of a secured cluster's credential file; None: $TOCSIN_CREDENTIALS.
+            Changes to the file take effect within a second.
 
     Raises:
-        ConfigError: the endpoints cannot be used.
+        ConfigError: the endpoints or credentials cannot be used.
 
     Every method raises an ApiError of the class that fits: what the node refused, or NoLeader,
     Unavailable, DeadlineExceeded or OutcomeUnknown when time is up. Changes take a `request_id`
     (1 to 64 of [A-Za-z0-9_-]); given the same one again within a day, a change is done once.
     """
 
-    def __init__(self, endpoints: Endpoints | Pool = None, *, timeout: float = TIMEOUT) -> None:
-        self._pool = endpoints if isinstance(endpoints, Pool) else Pool(resolve(endpoints))
+    def __init__(
+        self,
+        endpoints: Endpoints | Pool = None,
+        *,
+        timeout: float = TIMEOUT,
+        credentials: str | Path | None = None,
+    ) -> None:
+        self._pool = (
+            endpoints if isinstance(endpoints, Pool) else Pool(resolve(endpoints, credentials))
+        )
         self.timeout = timeout
         self._triggers = Triggers(self._pool)
         self._by_column = False  # whether the leader, when last heard of, read jobs so

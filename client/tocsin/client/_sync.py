@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, Unpack
 
@@ -49,8 +50,14 @@ class Client:
     thread, started by the first call.
     """
 
-    def __init__(self, endpoints: Endpoints | Pool = None, *, timeout: float = TIMEOUT) -> None:
-        self._async = AsyncClient(endpoints, timeout=timeout)
+    def __init__(
+        self,
+        endpoints: Endpoints | Pool = None,
+        *,
+        timeout: float = TIMEOUT,
+        credentials: str | Path | None = None,
+    ) -> None:
+        self._async = AsyncClient(endpoints, timeout=timeout, credentials=credentials)
         self._portal = Portal(self._async.close)
 
     def __enter__(self) -> Self:

@@ -22,6 +22,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
 
 from tocsin._transport.channel import Pool, quiet_poller, resolve
@@ -60,7 +61,7 @@ class Worker:
     """Runs the handlers of this process for a cluster.
 
     Args:
-        endpoints: as for AsyncClient.
+        endpoints, credentials: as for AsyncClient.
         queues: which queues to take runs from.
         slots: how many attempts may be under way at once, 1 to 10,000.
         worker_id: for people; default: host name and process id.
@@ -79,12 +80,14 @@ class Worker:
         slots: int = 8,
         worker_id: str | None = None,
         labels: Mapping[str, str] | None = None,
+        credentials: str | Path | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         self.endpoints = endpoints
+        self.credentials = credentials
         self.queues = tuple(queues)
         self.slots = slots
         self.worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}"
@@ -202,7 +205,7 @@ class Worker:
                 ConfigError instead.
         """
         try:
-            resolve(self.endpoints)
+            resolve(self.endpoints, self.credentials)
         except ConfigError as error:
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
@@ -220,7 +223,7 @@ class Worker:
         Raises:
             ApiError: the cluster refuses this worker.
         """
-        session = self._open(lambda: Pool(resolve(self.endpoints)))
+        session = self._open(lambda: Pool(resolve(self.endpoints, self.credentials)))
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         thread = threading.Thread(
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True

@@ -19,6 +19,7 @@ import time
 import urllib.parse
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 from tocsin.client import Endpoints
@@ -53,6 +54,7 @@ def create_http_worker(
     labels: Mapping[str, str] | None = None,
     policy: AddressPolicy | None = None,
     tls: ssl.SSLContext | None = None,
+    credentials: str | Path | None = None,
 ) -> Worker:
     """A worker whose one handler, `http`, makes requests. Other arguments as for Worker.
 
@@ -70,7 +72,14 @@ def create_http_worker(
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
         return run_http(context, request, policy=allowed, tls=secure)
 
-    worker = Worker(endpoints, queues=queues, slots=slots, worker_id=worker_id, labels=labels)
+    worker = Worker(
+        endpoints,
+        queues=queues,
+        slots=slots,
+        worker_id=worker_id,
+        labels=labels,
+        credentials=credentials,
+    )
     worker.add_handler(HANDLER, handle, raw=True)
     return worker
 

@@ -13,6 +13,7 @@ import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from tocsin import webhooks
@@ -48,6 +49,7 @@ def create_notify_worker(
     policy: AddressPolicy | None = None,
     tls: ssl.SSLContext | None = None,
     clock: Callable[[], float] = time.time,
+    credentials: str | Path | None = None,
 ) -> Worker:
     """A worker whose one handler, `notify`, delivers notifications. Other arguments as for Worker.
 
@@ -97,7 +99,14 @@ def create_notify_worker(
         )
         return run_http(context, request, policy=allowed, tls=secure, body=body)
 
-    worker = Worker(endpoints, queues=queues, slots=slots, worker_id=worker_id, labels=labels)
+    worker = Worker(
+        endpoints,
+        queues=queues,
+        slots=slots,
+        worker_id=worker_id,
+        labels=labels,
+        credentials=credentials,
+    )
     worker.add_handler(HANDLER, handle, raw=True)
     return worker
 

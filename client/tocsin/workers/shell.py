@@ -52,9 +52,17 @@ def create_shell_worker(
     slots: int = 8,
     worker_id: str | None = None,
     labels: Mapping[str, str] | None = None,
+    credentials: str | Path | None = None,
 ) -> Worker:
     """A worker whose one handler, `shell`, runs commands. Arguments as for Worker."""
-    worker = Worker(endpoints, queues=queues, slots=slots, worker_id=worker_id, labels=labels)
+    worker = Worker(
+        endpoints,
+        queues=queues,
+        slots=slots,
+        worker_id=worker_id,
+        labels=labels,
+        credentials=credentials,
+    )
     worker.add_handler(HANDLER, _handle, raw=True)
     return worker
 

@@ -9,28 +9,16 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
+from tocsin._transport.channel import open_channel
 from tocsin_node.api.metadata import (
     DETAILS_KEY,
     forwarded_metadata,
 )
-from tocsin_node.service.context import MESSAGE_BYTES_MAX, CallContext
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.service.routing import ConnectionLost, LeaderUnreachable
 
 CONNECT_TIMEOUT_S = 2.0
-CHANNEL_OPTIONS = (
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 3_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    # Without it a ping in flight may take 60 s, and a frozen leader holds its callers that long.
-    ("grpc.http2.ping_timeout_ms", 3_000),
-    ("grpc.initial_reconnect_backoff_ms", 200),
-    ("grpc.min_reconnect_backoff_ms", 2_000),
-    ("grpc.max_reconnect_backoff_ms", 2_000),
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.enable_http_proxy", 0),
-)
 
 
 class ForwardedError(Exception):
@@ -50,8 +38,22 @@ class Forwarder:
 
     def __init__(self, node_id: str, dial: Callable[[str], grpc.aio.Channel] | None = None) -> None:
         self._node_id = node_id
-        self._dial = dial or _dial
+        self._dial = dial
+        self._ca: bytes | None = None
         self._channels: dict[str, grpc.aio.Channel] = {}
+
+    def trust(self, ca: bytes) -> None:
+        """Uses TLS with this CA bundle from now on. Calls in progress keep their channels."""
+        if ca != self._ca:
+            self._ca = ca
+            self._channels.clear()
+
+    def channel(self, address: str) -> grpc.aio.Channel:
+        """The channel to another node's API."""
+        if address not in self._channels:
+            dial = self._dial
+            self._channels[address] = dial(address) if dial else open_channel(address, self._ca)
+        return self._channels[address]
 
     async def forward(
         self, address: str, method: Method, request: Message, context: CallContext
@@ -61,9 +63,7 @@ class Forwarder:
         Raises:
             LeaderUnreachable, ConnectionLost, ForwardedError.
         """
-        if address not in self._channels:
-            self._channels[address] = self._dial(address)
-        channel = self._channels[address]
+        channel = self.channel(address)
         if not await _is_connected(channel, min(CONNECT_TIMEOUT_S, context.timeout_s() / 2)):
             raise LeaderUnreachable
         call: Any = channel.unary_unary(method.path, request_serializer=serialize)
@@ -104,7 +104,3 @@ def _has_details(error: grpc.aio.AioRpcError) -> bool:
 def serialize(message: Message | bytes) -> bytes:
     """Serializes a message; a forwarded response is already serialized."""
     return message if isinstance(message, bytes) else message.SerializeToString()
-
-
-def _dial(address: str) -> grpc.aio.Channel:
-    return grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)

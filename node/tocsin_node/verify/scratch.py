@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tocsin_node.ports import free_ports
+from tocsin_node.provision import secure_in_place
 
 STOP_PATIENCE_S = 10.0
 
@@ -41,9 +42,12 @@ class Scratch:
     """A cluster of `node_ids` on free loopback ports; settings are sections of cluster.yaml.
 
     Without settings it has no nodes of its own: `node_ids` are those of a cluster that is there.
+    With `secured` it uses TLS and tokens, and `credentials` is a root admin's file.
     """
 
-    def __init__(self, folder: Path, node_ids: Iterable[str], settings: str | None) -> None:
+    def __init__(
+        self, folder: Path, node_ids: Iterable[str], settings: str | None, *, secured: bool = False
+    ) -> None:
         self.folder = folder
         folder.mkdir(parents=True, exist_ok=True)
         self.node_ids = tuple(node_ids)
@@ -58,6 +62,7 @@ class Scratch:
         self.recorder.chmod(0o700)
         if settings is not None:
             self.config.write_text(_cluster_file(self.node_ids, settings))
+        self.credentials = secure_in_place(self.config) if secured else None
 
     def start_node(self, node_id: str, *flags: str) -> int:
         """Starts a node and returns its process id."""
@@ -119,19 +124,21 @@ class Scratch:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=_environment(os.environ) | dict(self.environment.get(name, {})),
+                env=self.client_environment() | dict(self.environment.get(name, {})),
                 start_new_session=True,  # Ctrl-C is for the story alone, which then stops the rest
             )
         self.processes[name] = process
         return process.pid
 
+    def client_environment(self) -> dict[str, str]:
+        """The caller's environment, with its Tocsin settings replaced by this cluster's."""
+        env = {key: value for key, value in os.environ.items() if not key.startswith("TOCSIN_")}
+        if self.credentials is not None:
+            env["TOCSIN_CREDENTIALS"] = str(self.credentials)
+        return env
+
     def _log(self, name: str) -> Path:
         return self.folder / f"{name}.log"
-
-
-def _environment(inherited: Mapping[str, str]) -> dict[str, str]:
-    """The caller's environment without settings that would bend the scratch cluster."""
-    return {key: value for key, value in inherited.items() if not key.startswith("TOCSIN_")}
 
 
 def _cluster_file(node_ids: tuple[str, ...], settings: str) -> str:

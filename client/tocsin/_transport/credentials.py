@@ -1,0 +1,201 @@
+"""The credential file: everything a client needs to reach a secured cluster, as one JSON object.
+
+Errors and reprs never quote the file, because any part of it may be a misplaced token. Unknown keys
+are ignored, so an older client can read a newer file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import re
+import secrets
+import ssl
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tocsin._private_file import write_private
+from tocsin._transport.addresses import is_address
+from tocsin.errors import ConfigError
+
+VARIABLE = "TOCSIN_CREDENTIALS"
+VERSION = 1
+# Every node certificate has this name, so a client can verify a node at any address.
+SERVER_NAME = "node.tocsin.invalid"
+PREFIX = "tocsin_"  # of generated tokens, so that secret scanners can find them
+POLL_S = 1.0
+FILE_BYTES_MAX = 1024 * 1024
+
+_HEADER_VALUE = re.compile(r"[!-~]{1,512}")
+_GENERATED_TOKEN = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
+_HASH = re.compile(r"sha256:([0-9a-fA-F]{64})")
+
+log = logging.getLogger("tocsin")
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """The content of a credential file.
+
+    Attributes:
+        endpoints: API address by node id. An address without a node, such as a load balancer's,
+            is its own id.
+        ca: the certificates of the trusted authorities, in PEM.
+        web: URLs of the web endpoints.
+    """
+
+    cluster_id: str
+    endpoints: Mapping[str, str]
+    ca: str = field(repr=False)
+    token: str = field(repr=False)
+    web: tuple[str, ...] = ()
+
+
+class CredentialFile:
+    """A credential file that is read again while in use. An invalid update is logged and ignored.
+
+    Raises:
+        ConfigError: the first read failed.
+    """
+
+    def __init__(self, path: str | Path) -> None:
+        self.path = Path(path).absolute()
+        self._content = _content(self.path)
+        self._current = _parse(self._content, self.path)
+        self._read_at = time.monotonic()
+        self._is_pipe = not self.path.is_file()  # which can be read only once
+        self._problem = ""
+
+    def current(self) -> Credentials:
+        """The latest valid content, at most POLL_S old."""
+        now = time.monotonic()
+        if now - self._read_at >= POLL_S and not self._is_pipe:
+            self._read_at = now
+            try:
+                self._reload()
+                self._problem = ""
+            except ConfigError as error:
+                if str(error) != self._problem:
+                    log.warning("%s; still using the previous credentials", error)
+                self._problem = str(error)
+        return self._current
+
+    def _reload(self) -> None:
+        content = _content(self.path)
+        if content == self._content:
+            return
+        found = _parse(content, self.path)
+        if found.cluster_id != self._current.cluster_id:
+            raise _invalid(self.path, "it now belongs to another cluster")
+        self._content, self._current = content, found
+
+
+def new_token() -> str:
+    """A token with 256 random bits."""
+    return PREFIX + secrets.token_urlsafe(32)
+
+
+def token_hash(token: str) -> bytes:
+    """The SHA-256 of a token, which is all that nodes store."""
+    return hashlib.sha256(token.encode()).digest()
+
+
+def format_hash(digest: bytes) -> str:
+    """A token hash as it is written in files."""
+    return f"sha256:{digest.hex()}"
+
+
+def parse_hash(text: object) -> bytes:
+    """The inverse of `format_hash`. Raises ValueError."""
+    found = _HASH.fullmatch(text) if isinstance(text, str) else None
+    if found is None:
+        raise ValueError("expected a token hash: sha256: followed by 64 hex digits")
+    return bytes.fromhex(found[1])
+
+
+def read(path: str | Path) -> Credentials:
+    """Reads a credential file. Raises ConfigError."""
+    return _parse(_content(Path(path)), Path(path))
+
+
+def write(path: str | Path, credentials: Credentials, *, replace: bool = False) -> None:
+    """Writes a credential file with mode 0600.
+
+    Raises:
+        ConfigError: it cannot be written, or it exists and `replace` is not set.
+    """
+    try:
+        write_private(Path(path), dumps(credentials).encode(), replace=replace)
+    except OSError as error:
+        raise _invalid(Path(path), f"cannot be written ({error.strerror})") from error
+
+
+def dumps(credentials: Credentials) -> str:
+    """The text of a credential file."""
+    document = {
+        "version": VERSION,
+        "cluster_id": credentials.cluster_id,
+        "endpoints": dict(credentials.endpoints),
+        "web": list(credentials.web),
+        "token": credentials.token,
+        "ca": credentials.ca,
+    }
+    return json.dumps(document, indent=2) + "\n"
+
+
+def _content(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            content = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        name = os.fspath(path)
+        if _GENERATED_TOKEN.search(name) or '"token"' in name:
+            raise ConfigError("expected the path of a credential file, not its content") from None
+        raise _invalid(path, f"cannot be read ({error.strerror})") from error
+    if len(content) > FILE_BYTES_MAX:
+        raise _invalid(path, f"is larger than {FILE_BYTES_MAX} bytes")
+    return content
+
+
+def _parse(content: bytes, path: Path) -> Credentials:
+    try:
+        document = json.loads(content)
+    except json.JSONDecodeError as error:
+        raise _invalid(path, f"invalid JSON at line {error.lineno}, column {error.colno}") from None
+    except (ValueError, RecursionError):
+        raise _invalid(path, "invalid JSON") from None
+    if not isinstance(document, dict) or document.get("version") != VERSION:
+        raise _invalid(path, f'expected a JSON object with "version": {VERSION}')
+    for key in ("cluster_id", "token"):
+        if not isinstance(document.get(key), str) or not _HEADER_VALUE.fullmatch(document[key]):
+            raise _invalid(path, f"{key}: expected 1 to 512 ASCII characters without spaces")
+    endpoints = document.get("endpoints")
+    if isinstance(endpoints, list):
+        endpoints = {str(address): address for address in endpoints}
+    if not (endpoints and isinstance(endpoints, dict) and all(map(is_address, endpoints.values()))):
+        raise _invalid(path, "endpoints: expected host:port addresses, by node id or as a list")
+    web = document.get("web", [])
+    if not isinstance(web, list) or not all(isinstance(url, str) for url in web):
+        raise _invalid(path, "web: expected a list of URLs")
+    if not _is_bundle(document.get("ca")):
+        raise _invalid(path, "ca: expected one or more certificates in PEM")
+    return Credentials(
+        document["cluster_id"], endpoints, document["ca"], document["token"], tuple(web)
+    )
+
+
+def _is_bundle(pem: Any) -> bool:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
+    except (ssl.SSLError, TypeError, ValueError):
+        return False
+    return True
+
+
+def _invalid(path: Path, problem: str) -> ConfigError:
+    return ConfigError(f"credential file {path}: {problem}")

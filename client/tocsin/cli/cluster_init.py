@@ -1,0 +1,67 @@
+"""`tocsin cluster init`: writes the files of a secured cluster with `tocsin_node.provision`."""
+
+from __future__ import annotations
+
+import importlib
+from pathlib import Path
+from shlex import quote
+
+import click
+
+from tocsin.cli._files import BadInput
+from tocsin.cli._needs_node import need_node
+from tocsin.cli.certs import days_option
+from tocsin.cli.node import checked_config
+
+
+@click.command(short_help="Write the files for a cluster on several hosts.")
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("members", metavar="ID=HOST[:PORT]...", nargs=-1, required=True)
+@click.option(
+    "--from",
+    "source",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Keep the id and settings of this cluster file, to move or secure an existing cluster.",
+)
+@days_option
+def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: int) -> None:
+    """Write a certificate authority, an admin credential and one folder per node into FOLDER.
+
+    The cluster is named after FOLDER. HOST is a name or an IP address at which nodes and clients
+    reach the node. A node uses PORT (default 7101) for Raft, the next port for the API and the one
+    after that for metrics. No host is contacted, and no file is overwritten.
+
+    \b
+    Examples:
+      tocsin cluster init prod n1=a.example n2=b.example n3=c.example
+      tocsin cluster init prod --from cluster.yaml n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3:9000
+    """
+    need_node("tocsin cluster init")
+    provision = importlib.import_module("tocsin_node.provision")
+    try:
+        config = provision.init(folder, members, source=source, days=days)
+    except provision.ERRORS as error:
+        raise BadInput(str(error)) from error
+    hosts = {node.id: node.raft_address.rpartition(":")[0] for node in config.nodes}
+    shared = len(set(hosts.values())) < len(hosts)
+    homes = {node_id: f"tocsin-{node_id}" if shared else "tocsin" for node_id in hosts}
+    click.echo(f"Wrote cluster {config.cluster_id} to {folder}.")
+    click.echo(f"Keep {folder / 'ca.key'} safe and off the nodes: it renews their certificates.")
+    if source is not None:
+        click.echo("\nStop the existing nodes, then copy their data:")
+        existing = checked_config(source)
+        for node_id in hosts:
+            old, new = existing.node_data_dir(node_id), quote(str(folder / node_id / "data"))
+            click.echo(f"  mkdir {new} && cp -a {quote(str(old))} {new}")
+    click.echo("\nCopy each folder to its host:")
+    for node_id, host in hosts.items():
+        click.echo(f"  scp -r {quote(str(folder / node_id))} {quote(f'{host}:{homes[node_id]}')}")
+    click.echo("\nStart the nodes:")
+    for node_id, host in hosts.items():
+        click.echo(f"  tocsin node -c {homes[node_id]}/cluster.yaml --node {node_id}  # on {host}")
+    click.echo("\nConnect:")
+    click.echo(
+        f"  export TOCSIN_CREDENTIALS={quote(str(folder.absolute() / provision.ADMIN_FILE))}"
+    )
+    click.echo("  tocsin cluster status")

@@ -1,0 +1,156 @@
+"""The folder from which an operator deploys a secured cluster.
+
+ca.crt, ca.key      the certificate authority; the key stays off the nodes
+admin.cred          a root admin's credential file
+<id>/cluster.yaml   identical for every node
+<id>/certs/         ca.crt, <id>.crt and <id>.key
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tocsin import _strict_yaml
+from tocsin._transport import credentials
+from tocsin._transport.addresses import join_address, split_address
+from tocsin_node import certs
+from tocsin_node.config import SECTIONS, Config, ConfigError, load, parse
+
+ADMIN_FILE = "admin.cred"
+CLUSTER_FILE = "cluster.yaml"
+CERTS_FOLDER = "certs"
+FIRST_PORT = 7101
+PORT_STEP = 100  # between nodes that share a host
+
+_WITH_PORT = re.compile(r"(\[.*\]|[^:]*):[0-9]{1,9}")
+
+
+class ProvisionError(Exception):
+    """The arguments or the folder cannot be used."""
+
+
+ERRORS = (ProvisionError, ConfigError, certs.CertificateError)
+
+
+def init(
+    folder: Path, members: Sequence[str], *, source: Path | None = None, days: int = certs.DAYS
+) -> Config:
+    """Writes the whole folder or nothing, and returns the cluster's configuration.
+
+    Args:
+        folder: missing or empty. Its name is the id of a new cluster.
+        members: `ID=HOST` or `ID=HOST:PORT` for each node.
+        source: the file of an existing cluster, whose id and settings are kept.
+
+    Raises:
+        ProvisionError, ConfigError, CertificateError.
+    """
+    target = folder.resolve()
+    token = credentials.new_token()
+    document: dict[str, Any] = {
+        "version": 1,
+        "cluster_id": target.name,
+        "nodes": _nodes(members),
+        "data_dir": "data",
+    }
+    if source is not None:
+        document |= _kept_settings(source, [node["id"] for node in document["nodes"]])
+    text = _secured(document, token)
+    try:
+        config = parse(text, path=target / CLUSTER_FILE, env={})
+    except ConfigError as error:
+        raise ConfigError("invalid cluster", error.faults) from None
+    try:
+        if target.exists() and any(target.iterdir()):
+            raise ProvisionError(f"{folder} is not empty and will not be overwritten")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=target.parent, prefix=".tocsin-") as temporary:
+            staged = Path(temporary, "cluster")
+            _write_folder(staged, config, text, token, days)
+            staged.rename(target)
+    except OSError as error:
+        raise ProvisionError(f"cannot write {folder}: {error.strerror}") from error
+    return config
+
+
+def secure_in_place(path: Path) -> Path:
+    """Enables `auth:` for a scratch cluster whose nodes share one cluster file.
+
+    Returns:
+        The admin's credential file, next to the cluster file.
+    """
+    token = credentials.new_token()
+    path.write_text(_secured(_document(path), token))
+    config = load(path, env={})
+    certs.create(config.certs_dir, config.cluster_id, config.node_ids, hosts=config.hosts())
+    admin = path.with_name(ADMIN_FILE)
+    _write_credentials(admin, config, config.certs_dir, token)
+    return admin
+
+
+def _nodes(members: Sequence[str]) -> list[dict[str, str]]:
+    nodes = []
+    on_host: Counter[str] = Counter()
+    for member in members:
+        node_id, _, where = member.lower().partition("=")
+        if not node_id or not where:
+            raise ProvisionError(f"got {member!r}, expected ID=HOST such as n1=a.example")
+        if _WITH_PORT.fullmatch(where):
+            host, port = split_address(where)
+        else:
+            host = where.removeprefix("[").removesuffix("]")
+            port = FIRST_PORT + PORT_STEP * on_host[host]
+        on_host[host] += 1
+        raft, api, http = (join_address(host, port + offset) for offset in range(3))
+        nodes.append({"id": node_id, "raft": raft, "api": api, "http": http})
+    return nodes
+
+
+def _kept_settings(source: Path, node_ids: Sequence[str]) -> dict[str, Any]:
+    existing = load(source, env={})
+    if set(node_ids) != set(existing.node_ids):
+        raise ProvisionError(
+            f"{source} has the nodes {', '.join(existing.node_ids)}; give a host for exactly these"
+        )
+    document = _document(source)
+    return {key: document[key] for key in ("cluster_id", *SECTIONS) if document.get(key)}
+
+
+def _document(path: Path) -> dict[str, Any]:
+    tree, _ = _strict_yaml.read(path.read_text(encoding="utf-8"))
+    assert isinstance(tree, dict), "the caller passes a valid cluster file"
+    return tree
+
+
+def _secured(document: Mapping[str, Any], token: str) -> str:
+    raft = {**(document.get("raft") or {}), "certs": CERTS_FOLDER}
+    auth = {"admins": [credentials.format_hash(credentials.token_hash(token))]}
+    return yaml.safe_dump({**document, "raft": raft, "auth": auth}, sort_keys=False)
+
+
+def _write_folder(folder: Path, config: Config, text: str, token: str, days: int) -> None:
+    made = certs.create(folder, config.cluster_id, config.node_ids, days=days, hosts=config.hosts())
+    _write_credentials(folder / ADMIN_FILE, config, folder, token)
+    for node_id, files in made.items():
+        home = folder / node_id
+        home.mkdir(mode=0o700)
+        (home / CERTS_FOLDER).mkdir(mode=0o700)
+        (home / CLUSTER_FILE).write_text(text)
+        own = certs.node_files(home / CERTS_FOLDER, node_id)
+        own.ca.write_bytes(files.ca.read_bytes())
+        files.cert.rename(own.cert)
+        files.key.rename(own.key)
+
+
+def _write_credentials(path: Path, config: Config, ca_folder: Path, token: str) -> None:
+    ca = (ca_folder / certs.CA_CERT).read_text()
+    credentials.write(
+        path, credentials.Credentials(config.cluster_id, config.api_addresses(), ca, token)
+    )

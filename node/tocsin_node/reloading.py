@@ -1,0 +1,116 @@
+"""What a running node reloads from disk: its certificates and the root admin hashes.
+
+Files are compared by content, so any way of replacing them works, including a swapped symlink. An
+invalid update raises an alarm and the previous value stays in use. Reading and parsing happen on a
+thread, because a slow disk must not stall the Raft loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from typing import Generic, TypeVar
+
+from tocsin_node import certs
+from tocsin_node.config import Config, ConfigError, load_auth
+
+POLL_S = 1.0
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+
+class Reloaded(ABC, Generic[_T]):
+    """A value that follows files on disk.
+
+    Attributes:
+        listeners: called on the event loop after `current` has changed.
+    """
+
+    def __init__(self, what: str, current: _T) -> None:
+        self.current = current
+        self.listeners: list[Callable[[], None]] = []
+        self._what = what
+        self._problem = ""
+
+    @abstractmethod
+    def _load(self) -> _T:
+        """Reads and validates the files. Raises CertificateError or ConfigError."""
+
+    async def poll(self) -> None:
+        """Reloads until cancelled."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            try:
+                await self.reload()
+            except Exception:  # A later update must still be picked up.
+                log.exception("reloading %s failed", self._what)
+
+    async def reload(self) -> None:
+        try:
+            found = await asyncio.to_thread(self._load)
+        except (certs.CertificateError, ConfigError) as error:
+            problem = f"cannot reload {self._what}, so the previous ones stay in use: {error}"
+            if problem != self._problem:
+                log.warning("%s", problem)
+            self._problem = problem
+            return
+        self._problem = ""
+        if found != self.current:
+            self.current = found
+            log.info("reloaded %s", self._what)
+            for listener in self.listeners:
+                listener()
+
+    def alarms(self) -> Iterator[str]:
+        if self._problem:
+            yield self._problem
+
+
+class RootAdmins(Reloaded[frozenset[bytes]]):
+    """The token hashes under `auth.admins`; none without `auth:`."""
+
+    def __init__(self, config: Config, node_id: str) -> None:
+        hashes = config.auth.hashes if config.auth else frozenset()
+        super().__init__(f"the root admins of node {node_id}", hashes)
+        self._path = config.path
+
+    @property
+    def hashes(self) -> frozenset[bytes]:
+        return self.current
+
+    def _load(self) -> frozenset[bytes]:
+        return load_auth(self._path).hashes
+
+
+class NodeCertificates(Reloaded[certs.Loaded]):
+    """A node's CA bundle, certificate and key.
+
+    Raises:
+        CertificateError: the first load failed.
+    """
+
+    def __init__(self, config: Config, node_id: str) -> None:
+        self._files = certs.node_files(config.certs_dir, node_id)
+        self._name = certs.NodeName(config.cluster_id, node_id)
+        self._for_api = config.auth is not None
+        first = certs.load(self._files, self._name, for_api=self._for_api)
+        super().__init__(f"the certificates of node {node_id}", first)
+
+    def _load(self) -> certs.Loaded:
+        if certs.read_pem(self._files) == self.current.pem:
+            return self.current
+        return certs.load(self._files, self._name, for_api=self._for_api)
+
+    def alarms(self) -> Iterator[str]:
+        yield from super().alarms()
+        for kind, lifetime in self.current.lifetimes.items():
+            if lifetime.needs_renewal():
+                what = "CA certificate" if kind == "ca" else "certificate"
+                yield (
+                    f"the {what} of node {self._name.node_id} is valid only until "
+                    f"{lifetime.end:%F %R} UTC; run tocsin certs renew"
+                )
