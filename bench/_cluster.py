@@ -53,9 +53,17 @@ class Cluster:
     """Nodes n1, n2, ... and workers w1, w2, ... of one benchmark."""
 
     def __init__(
-        self, folder: Path, nodes: int, settings: str = "", *, probed: bool = False
+        self,
+        folder: Path,
+        nodes: int,
+        settings: str = "",
+        *,
+        probed: bool = False,
+        secured: bool = False,
     ) -> None:
-        self.scratch = Scratch(folder, [f"n{number + 1}" for number in range(nodes)], settings)
+        self.scratch = Scratch(
+            folder, [f"n{number + 1}" for number in range(nodes)], settings, secured=secured
+        )
         # An installation has its modules compiled, and here they are from the second start on,
         # whatever the caller's environment says.
         compiled = {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder / "compiled")}
@@ -81,7 +89,9 @@ class Cluster:
         return self.scratch.folder / f"{node_id}.gaps"
 
     def client(self, timeout: float = 60.0) -> AsyncClient:
-        return AsyncClient(str(self.scratch.config), timeout=timeout)
+        return AsyncClient(
+            str(self.scratch.config), timeout=timeout, credentials=self.scratch.credentials
+        )
 
     def start_worker(self, slots: int) -> str:
         """Starts a worker process with one handler, `noop`."""
@@ -94,6 +104,7 @@ class Cluster:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                env=self.scratch.client_environment(),
                 start_new_session=True,
             )
         self.workers.append(worker_id)
@@ -189,11 +200,16 @@ class Cluster:
 
 @contextlib.contextmanager
 def running(
-    nodes: int, settings: str = "", folder: Path | None = None, *, probed: bool = False
+    nodes: int,
+    settings: str = "",
+    folder: Path | None = None,
+    *,
+    probed: bool = False,
+    secured: bool = False,
 ) -> Iterator[Cluster]:
     """A started cluster in a temporary folder that is gone in the end."""
     with tempfile.TemporaryDirectory(dir=folder, prefix="tocsin-bench-") as scratch:
-        cluster = Cluster(Path(scratch), nodes, settings, probed=probed)
+        cluster = Cluster(Path(scratch), nodes, settings, probed=probed, secured=secured)
         try:
             cluster.start()
             yield cluster
@@ -291,11 +307,13 @@ def run(
     settings: str = "",
     *,
     probed: bool = False,
+    secured: bool = False,
 ) -> None:
     """Runs one benchmark on a cluster of its own and prints what it found.
 
     Args:
         probed: nodes note the gaps of their event loops.
+        secured: the API uses TLS and tokens.
     """
     sizes = {
         key: value
@@ -306,7 +324,9 @@ def run(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found = {"bench": name, **sizes, **surroundings()}
     before = _machine_ticks()
-    with running(options.nodes, settings, options.folder, probed=probed) as cluster:
+    with running(
+        options.nodes, settings, options.folder, probed=probed, secured=secured
+    ) as cluster:
         found |= asyncio.run(measure(cluster, options))
     found["load_average_after"] = round(os.getloadavg()[0], 2)
     found["stolen_percent"] = _stolen_percent(before, _machine_ticks())

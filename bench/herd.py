@@ -28,7 +28,9 @@ def main() -> None:
     parser.add_argument("--one-off", action="store_true", help="jobs with a single time")
     parser.add_argument("--kill-leader", action="store_true", help="kill -9 it in the middle")
     parser.add_argument("--starts", type=Path, help="file for each start's lateness, in ms")
-    _cluster.run("herd", parser.parse_args(), measure)
+    parser.add_argument("--secured", action="store_true", help="use TLS and tokens on the API")
+    options = parser.parse_args()
+    _cluster.run("herd", options, measure, secured=options.secured)
 
 
 async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:

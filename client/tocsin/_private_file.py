@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 from pathlib import Path
@@ -17,6 +18,11 @@ def write_private(path: Path, content: bytes, *, replace: bool = False) -> None:
     fd = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with os.fdopen(fd, "wb") as file:
+            if replace:
+                # When root replaces a service's file, the service must still be able to read it.
+                with contextlib.suppress(OSError):
+                    previous = path.stat()
+                    os.fchown(fd, previous.st_uid, previous.st_gid)
             file.write(content)
             file.flush()
             os.fsync(fd)

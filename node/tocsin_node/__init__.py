@@ -10,6 +10,8 @@ leader/              leader-only loops: fire due jobs, dispatch runs, expire lea
 admission/           request validation and defaults
 metrics, restore     Prometheus metrics; restoring a backup
 fitness              whether this node is fit to lead
+metrics_http         the /metrics listener
+provision, reloading the files of a secured cluster: writing them; following their changes
 replica              this node's copy of the state, between the log and its readers
 planning/            which occurrences are due; backfill, audit and explain
 core/                the deterministic state machine: the state and its commands
@@ -18,4 +20,5 @@ schedule/            cron expressions, intervals, calendars and time zones
 config, certs        the cluster file; TLS certificates
 clock/, gc_tuning    host and cluster time; garbage collector settings
 alarms, ports        conditions that need an operator; choosing free ports
+listening            listening sockets
 """

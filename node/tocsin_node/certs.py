@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
@@ -111,6 +112,66 @@ class Loaded:
     lifetimes: Mapping[str, Lifetime]
 
 
+class Authority:
+    """The CA in a folder with ca.crt and ca.key. It signs in memory and writes no file.
+
+    Raises:
+        CertificateError: the files are missing, invalid or do not belong together.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        try:
+            key = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
+            self._bundle = x509.load_pem_x509_certificates((folder / CA_CERT).read_bytes())
+        except OSError as error:
+            raise CertificateError(f"{error.filename} cannot be read: {error.strerror}") from error
+        except (TypeError, ValueError) as error:
+            raise CertificateError(
+                f"{CA_KEY} or {CA_CERT} in {folder} is invalid: {error}"
+            ) from error
+        own = [each for each in self._bundle if each.public_key() == key.public_key()]
+        if not own or not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise CertificateError(f"{folder / CA_KEY} is not the ECDSA key of {CA_CERT}")
+        self._key, self._certificate = key, own[0]
+
+    @property
+    def bundle(self) -> bytes:
+        """The content of ca.crt."""
+        return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in self._bundle)
+
+    def extend_if_needed(self, days: int) -> bool:
+        """Extends the CA if it is due for renewal or would expire within `days`.
+
+        The key and name stay, so the old and new CA certificates verify the same nodes.
+        """
+        old = self._certificate
+        if not Lifetime.of(old).needs_renewal() and old.not_valid_after_utc >= _validity(days)[1]:
+            return False
+        self._certificate = _authority(self._key, old.subject, _validity(CA_DAYS))
+        self._bundle[self._bundle.index(old)] = self._certificate
+        return True
+
+    def reissue(self, path: Path, *, days: int, hosts: Sequence[str] | None = None) -> bytes:
+        """A new certificate for the same node and key; by default also for the same hosts."""
+        try:
+            old = x509.load_pem_x509_certificate(path.read_bytes())
+            old.verify_directly_issued_by(self._certificate)
+            (name,) = _names(old)
+        except OSError as error:
+            raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+        except (ValueError, InvalidSignature) as error:
+            raise CertificateError(f"{path} is not a node certificate of this CA") from error
+        new = _node_certificate(
+            old.public_key(),
+            name,
+            self._certificate,
+            self._key,
+            _validity(days),
+            hosts=hosts or _hosts(old),
+        )
+        return new.public_bytes(serialization.Encoding.PEM)
+
+
 def create(
     folder: Path,
     cluster_id: str,
@@ -152,7 +213,7 @@ def create(
 
     valid = _validity(days, now)
     ca_key = ec.generate_private_key(ec.SECP256R1())
-    ca = _authority(ca_key, cluster_id, _validity(CA_DAYS, now))
+    ca = _authority(ca_key, _subject(f"tocsin cluster {cluster_id}"), _validity(CA_DAYS, now))
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         write_private(folder / CA_KEY, _key_pem(ca_key))
@@ -219,8 +280,8 @@ def check_own(files: TlsFiles, name: NodeName, now: datetime.datetime | None = N
     if not certificate.not_valid_before_utc <= moment <= certificate.not_valid_after_utc:
         raise CertificateError(
             f"certificate {files.cert} is valid from {certificate.not_valid_before_utc:%F %R} to"
-            f" {certificate.not_valid_after_utc:%F %R} UTC, but it is {moment:%F %R}; make new ones"
-            " with tocsin certs create, and check this host's clock"
+            f" {certificate.not_valid_after_utc:%F %R} UTC, but it is {moment:%F %R}; renew it"
+            " with tocsin certs renew, and check this host's clock"
         )
     if key_mode & 0o077:
         return f"key {files.key} can be read by other users; run chmod 600 on it"
@@ -343,10 +404,9 @@ def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 def _authority(
     key: ec.EllipticCurvePrivateKey,
-    cluster_id: str,
+    name: x509.Name,
     valid: tuple[datetime.datetime, datetime.datetime],
 ) -> x509.Certificate:
-    name = _subject(f"tocsin cluster {cluster_id}")
     signs = x509.KeyUsage(
         digital_signature=False, content_commitment=False, key_encipherment=False,
         data_encipherment=False, key_agreement=False, key_cert_sign=True, crl_sign=True,

@@ -11,19 +11,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, groupby
-from typing import Any
-from wsgiref.simple_server import WSGIServer
 
 from prometheus_client import (
     CollectorRegistry,
     Counter,
     Gauge,
-    start_http_server,
 )
 from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -31,9 +27,9 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunState, Stage
 from tocsin_node.core.store.state import State
+from tocsin_node.metrics_http import MetricsServer, Protection
 from tocsin_node.replica import Changes, Replica
 
-PATH = "/metrics"
 REFRESH_S = 1.0
 QUEUES_MAX = 100  # further ones are counted together, as `other`
 SHORT_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
@@ -67,11 +63,9 @@ class Metrics:
 
     def __init__(self, replica: Replica, *, address: str, load: Callable[[], Load]) -> None:
         self._replica = replica
-        self._host, _, port = address.rpartition(":")
-        self._port = int(port)
+        self._address = address
         self._load = load
-        self._server: WSGIServer | None = None
-        self._thread: threading.Thread | None = None
+        self._server: MetricsServer | None = None
         self._task: asyncio.Task[None] | None = None
         self._queues: set[str] = set()  # that are counted by name
         self.registry = registry = CollectorRegistry()
@@ -145,22 +139,24 @@ class Metrics:
             "clock_known",
             "0 on a leader that cannot fire jobs because cluster time is unknown, otherwise 1.",
         )
+        self.certificate_expiry = Gauge(
+            "tocsin_certificate_expiry_timestamp_seconds",
+            "When this node's certificate, and the first of its CAs, expire.",
+            ["certificate"],
+            registry=registry,
+        )
         self._oldest = gauge(
             "oldest_due_age_seconds",
             "Time since the oldest ready, unassigned run was due (leader only).",
         )
 
-    def start(self) -> None:
+    def start(self, protection: Protection | None = None) -> None:
         """Begins to count and to serve.
 
         Raises:
             OSError: the address is in use.
         """
-        self._server, self._thread = start_http_server(
-            self._port, self._host.strip("[]"), registry=self.registry
-        )
-        assert isinstance(self._server, WSGIServer)
-        self._server.set_app(_only_metrics(self._server.get_app()))
+        self._server = MetricsServer(self._address, self.registry, protection)
         self.watch()
         self._task = asyncio.get_running_loop().create_task(self._refresh_often())
 
@@ -176,11 +172,8 @@ class Metrics:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        if self._server is not None and self._thread is not None:
-            # It answers one request at a time: waiting for it on the loop could take a while.
-            await asyncio.to_thread(self._server.shutdown)
-            self._server.server_close()
-            await asyncio.to_thread(self._thread.join)
+        if self._server is not None:
+            await asyncio.to_thread(self._server.close)
 
     def _on_leader(self, kind: str) -> None:
         if kind == "leader_changed" and self._replica.engine.leader_id is not None:
@@ -315,18 +308,6 @@ class Histogram(Collector):
             up_to = zip(map(floatToGoString, self._bounds_s), accumulate(counts), strict=True)
             family.add_metric([queue], list(up_to), self._sums_s[queue])
         yield family
-
-
-def _only_metrics(serve: Any) -> Any:
-    """A WSGI application that serves `/metrics` and answers 404 to every other path."""
-
-    def application(environ: Any, start_response: Any) -> Any:
-        if environ["PATH_INFO"].rstrip("/") == PATH:
-            return serve(environ, start_response)
-        start_response("404 Not Found", [("Content-Type", "text/plain; charset=utf-8")])
-        return [f"not found; metrics are at {PATH}\n".encode()]
-
-    return application
 
 
 _ENDS = {

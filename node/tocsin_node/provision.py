@@ -12,12 +12,14 @@ import re
 import tempfile
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from tocsin import _strict_yaml
+from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
 from tocsin_node import certs
@@ -78,6 +80,58 @@ def init(
     except OSError as error:
         raise ProvisionError(f"cannot write {folder}: {error.strerror}") from error
     return config
+
+
+def renew(folder: Path, *, days: int, config: Config | None = None) -> list[Path]:
+    """Reissues the node certificates in a folder of `init` or of `certs.create`.
+
+    Keys are kept, so replacing one file renews a node. Everything is signed before the first write.
+
+    Args:
+        config: supplies the hosts. By default each node's own cluster file does, if it has one.
+
+    Returns:
+        The replaced files. They include CA bundles and credential files if the CA was extended.
+
+    Raises:
+        ProvisionError, ConfigError, CertificateError.
+    """
+    authority = certs.Authority(folder)
+    old_bundle = authority.bundle.decode()
+    extended = authority.extend_if_needed(days)
+    found = sorted([*folder.glob("*.crt"), *folder.glob(f"*/{CERTS_FOLDER}/*.crt")])
+    updates = {
+        path: authority.reissue(path, days=days, hosts=_hosts(folder, path, config))
+        for path in found
+        if path.name != certs.CA_CERT
+    }
+    if not updates:
+        raise ProvisionError(f"{folder} has no node certificates")
+    if extended:
+        for path in sorted(folder.glob("*.cred")):
+            if (old := credentials.read(path)).ca == old_bundle:
+                updates[path] = credentials.dumps(
+                    replace(old, ca=authority.bundle.decode())
+                ).encode()
+        # The CA's own file comes last, so that repeating an interrupted renewal extends it again.
+        for path in (
+            *sorted(folder.glob(f"*/{CERTS_FOLDER}/{certs.CA_CERT}")),
+            folder / certs.CA_CERT,
+        ):
+            updates[path] = authority.bundle
+    for path, content in updates.items():
+        try:
+            write_private(path, content, replace=True)
+        except OSError as error:
+            raise ProvisionError(f"cannot write {path}: {error.strerror}") from error
+    return list(updates)
+
+
+def _hosts(folder: Path, certificate: Path, config: Config | None) -> list[str] | None:
+    own_file = folder / certificate.stem / CLUSTER_FILE
+    if config is None and own_file.is_file():
+        config = load(own_file, env={})
+    return config.hosts().get(certificate.stem) if config else None
 
 
 def secure_in_place(path: Path) -> Path:

@@ -15,7 +15,8 @@ from typing import Any
 
 import grpc
 
-from tocsin._transport.addresses import split_address
+from tocsin._transport.addresses import is_loopback, split_address
+from tocsin._transport.credentials import token_hash
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
@@ -26,6 +27,7 @@ from tocsin_node.config import Config
 from tocsin_node.group import RaftGroup
 from tocsin_node.listening import ALL_INTERFACES
 from tocsin_node.metrics import Metrics
+from tocsin_node.metrics_http import Protection
 from tocsin_node.raft.engine import (
     AddressInUse,
     AddressRefused,
@@ -102,7 +104,7 @@ class Server:
             cluster_id=config.cluster_id,
         )
         self.interceptor = RoutingInterceptor(router)
-        address = self.node.http_address
+        address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None
         self._api: grpc.aio.Server | None = None
@@ -122,10 +124,10 @@ class Server:
         # Before there is a state, since what services derive from it is then built along with it.
         api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
         self.register(api)
-        await self.group.engine.start()
+        await self.group.engine.start(listen=self.node.listen_address("raft"))
         try:
             if self.metrics is not None:
-                self.metrics.start()
+                self._start_metrics(self.metrics, certificates)
             self._bind(api, certificates)
             self._api = api
             await api.start()
@@ -169,10 +171,31 @@ class Server:
         def use() -> None:
             if self.config.auth is not None:
                 self._forwarder.trust(certificates.current.pem.ca)
+            self.group.engine.use_tls(certificates.current.peers)
+            if self.metrics is not None:
+                for kind, lifetime in certificates.current.lifetimes.items():
+                    self.metrics.certificate_expiry.labels(kind).set(lifetime.end.timestamp())
 
         use()
         certificates.listeners.append(use)
         return certificates
+
+    def _start_metrics(self, metrics: Metrics, certificates: NodeCertificates) -> None:
+        address = self.node.listen_address("http")
+        protection = None
+        if not (is_loopback(address) and is_loopback(self.node.advertised["http"])):
+            protection = Protection(lambda: certificates.current.https, self._metrics_status)
+        try:
+            metrics.start(protection)
+        except OSError as error:
+            kind = AddressInUse if error.errno == errno.EADDRINUSE else AddressRefused
+            raise kind(
+                f"metrics address {address} of node {self.node.id} cannot be used: {error.strerror}"
+            ) from error
+
+    def _metrics_status(self, authorization: str) -> int:
+        digest = token_hash(authorization.removeprefix("Bearer "))
+        return 200 if digest in self.root_admins.hashes else 401
 
     def _poll(self, alarm_kind: str, files: Reloaded[Any]) -> None:
         self.group.replica.alarms.add(alarm_kind, files.alarms)

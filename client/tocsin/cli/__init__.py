@@ -47,7 +47,7 @@ _COMMANDS = {
     "cluster": ("cluster", "Check node health, take backups, transfer leadership."),
     "restore": ("restore", "Restore a cluster's data directories from a backup."),
     "config": ("config", "Validate and print the cluster configuration."),
-    "certs": ("certs", "Create TLS certificates for the nodes."),
+    "certs": ("certs", "Create and renew TLS certificates for the nodes."),
     "up": ("node", "Start all nodes of a cluster file on this machine."),
     "node": ("node", "Run one node of a cluster file."),
     "completion": ("completion", "Print a shell completion script."),
@@ -97,8 +97,9 @@ class _Root(click.Group):
 def cli() -> None:
     """Tocsin: a distributed cron that runs jobs late rather than never.
 
-    Commands find the cluster from --config or --endpoints, then $TOCSIN_ENDPOINTS, then
-    ./cluster.yaml. The options below work before or after the command name.
+    Commands find the cluster from --config or --endpoints, then $TOCSIN_ENDPOINTS, then the
+    credential file (--credentials or $TOCSIN_CREDENTIALS), then ./cluster.yaml. The options below
+    work before or after the command name.
 
     \b
     Examples:

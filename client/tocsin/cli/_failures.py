@@ -29,7 +29,7 @@ _EXIT_CODES: tuple[tuple[type[Exception], int], ...] = (
 
 _HINTS: tuple[tuple[type[Exception], str], ...] = (
     (ClusterFileError, ""),  # says itself what to do
-    (errors.ConfigError, "pass -c cluster.yaml or -e HOST:PORT,..., or set TOCSIN_ENDPOINTS"),
+    (errors.ConfigError, "pass -c cluster.yaml, -e HOST:PORT,... or --credentials FILE"),
     (errors.AlreadyExists, "--update changes an existing job"),
     (errors.Conflict, "it was changed concurrently: check its current state, then retry"),
     (errors.NoLeader, "a majority of the nodes must be running: check tocsin cluster status"),

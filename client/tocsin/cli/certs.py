@@ -25,11 +25,12 @@ days_option = click.option(
 @click.group()
 @global_options
 def certs() -> None:
-    """Create TLS certificates for the nodes.
+    """Create and renew TLS certificates for the nodes.
 
     \b
     Examples:
       tocsin certs create ./certs
+      tocsin certs renew prod
     """
 
 
@@ -61,3 +62,38 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
         raise BadInput(str(error)) from error
     click.echo(f"created a CA and {len(made)} certificates in {folder}, valid for {days} days")
     click.echo(f"put `certs: {folder}` under raft: in {settings.cluster_file}", err=True)
+
+
+@certs.command(short_help="Reissue the node certificates from the same CA.")
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@days_option
+@global_options
+@pass_settings
+def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
+    """Reissue the node certificates in FOLDER, which holds ca.key, and print the changed files.
+
+    Keys stay the same. Copy the changed files to the nodes in any order; a running node loads them
+    without a restart. The CA is extended too if it is near its end. Host names come from -c, else
+    from each node's cluster file in FOLDER, else from the old certificate.
+
+    \b
+    Examples:
+      tocsin certs renew prod
+      tocsin certs renew data/certs --days 365
+    """
+    need_node("tocsin certs")
+    config = checked_config(settings.config) if settings.config else None
+    provision = importlib.import_module("tocsin_node.provision")
+    try:
+        changed = provision.renew(folder, days=days, config=config)
+    except provision.ERRORS as error:
+        raise BadInput(str(error)) from error
+    for path in changed:
+        click.echo(path)
+    click.echo(f"renewed for {days} days; copy each node's changed files to its host", err=True)
+    if folder / "ca.crt" in changed:
+        click.echo(
+            "the CA was extended: put ca.crt into any other credential files before the old "
+            "one expires",
+            err=True,
+        )

@@ -93,6 +93,10 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
     """
     need_node("tocsin up")
     config = checked_config(settings.cluster_file)
+    if config.auth is not None:
+        raise BadInput(
+            f"{settings.cluster_file} enables auth: start each node with tocsin node --node ID"
+        )
     runner = _Up(settings.cluster_file, list(config.node_ids), data_dir, verbose=verbose)
     ctx.exit(asyncio.run(runner.run()))
 

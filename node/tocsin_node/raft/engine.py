@@ -228,8 +228,11 @@ class Engine:
 
     # Life.
 
-    async def start(self) -> None:
+    async def start(self, *, listen: str | None = None) -> None:
         """Claims the folder, reads the journal, listens, and joins the group.
+
+        Args:
+            listen: the local `host:port`, if it differs from the address that peers dial.
 
         Raises:
             StartRefused: one of its kinds; nothing is left running or held.
@@ -295,7 +298,7 @@ class Engine:
                 memory=self._folder,
                 poller=self._poller,
                 on_fatal=self._fail,
-                options=self._transport_options(),
+                options=self._transport_options(listen),
                 tls=contexts,
             )
             self._core = RaftCore(
@@ -647,6 +650,11 @@ class Engine:
             raise AssertionError("the log was compacted, but snapshots are disabled")
         self._snapshots.send(node)
 
+    def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+        """Replaces the certificates of a running engine. Established links stay open."""
+        if self._transport is not None:
+            self._transport.use_tls(contexts)
+
     def _load_tls(self, files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         try:
             notice = certs.check_own(files, self._name())
@@ -657,8 +665,9 @@ class Engine:
             logger.warning("%s: %s", self._id, notice)
         return contexts
 
-    def _transport_options(self) -> TransportOptions:
+    def _transport_options(self, listen: str | None) -> TransportOptions:
         return TransportOptions(
+            listen=listen,
             connect_retry_s=self._options.connect_retry_ms / 1000,
             silence_s=max(SILENCE_S, 4 * self._options.election_timeout_ms[1] / 1000),
         )

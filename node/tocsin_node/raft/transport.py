@@ -29,7 +29,9 @@ import pysyncobj.transport
 
 from tocsin_node import certs
 from tocsin_node.certs import NodeName
+from tocsin_node.listening import listen
 from tocsin_node.raft import _frames
+from tocsin_node.raft._dialer import Dialer, Unreachable
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
 from tocsin_node.raft.errors import AddressInUse, AddressRefused, recovery_advice
@@ -52,6 +54,8 @@ RECV_BYTES = 256 * 1024
 SEND_CHUNK_BYTES = 256 * 1024
 # The same fault of the same peer is logged at most so often.
 LOG_PERIOD_S = 30.0
+# A peer without a link is reported after this long, which leaves time for a restart.
+UNLINKED_WARNING_S = 5.0
 
 _TLS_HANDSHAKE = 0x16
 # OpenSSL's numbers for what is wrong with a certificate.
@@ -124,6 +128,7 @@ class PeerMemory(Protocol):
 class TransportOptions:
     """
     Args:
+        listen: the local `host:port`; by default the node's own address.
         connect_retry_s: pause between attempts to reach a peer.
         silence_s: a link on which nothing comes for so long is given up. Something is sent on
             every link in a quarter of it.
@@ -131,6 +136,7 @@ class TransportOptions:
 
     connect_retry_s: float = 0.2
     silence_s: float = 4.0
+    listen: str | None = None
 
 
 class Transport(_transport.Transport):  # type: ignore[misc]
@@ -200,12 +206,17 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         Raises:
             AddressInUse, AddressRefused: nothing was started.
         """
-        self._listener = _listen(self._members.own)
+        self._listener = _listen(self._options.listen or self._members.own.address)
         self._poller.subscribe(self._listener.fileno(), self._accept, READ)
         for peer in self._members.peers:
+            self._callers.append(self._loop.create_task(self._warn_while_unlinked(peer)))
             if peer.id < self._members.own.id:
                 self._callers.append(self._loop.create_task(self._call(peer)))
         self._watch()
+
+    def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
+        """Sets the contexts for new links."""
+        self._tls = contexts
 
     def introduce_as(self, identity: Identity) -> None:
         """What peers hear on new links from now on; those that are linked are told by a message."""
@@ -250,10 +261,11 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     # Calling and being called.
 
     async def _call(self, peer: PeerNode) -> None:
+        dialer = Dialer(peer.host, peer.port)
         try:
             while True:
                 if peer.id not in self._links and not self._is_greeting(peer):
-                    await self._call_once(peer)
+                    await self._call_once(peer, dialer)
                 await asyncio.sleep(self._options.connect_retry_s)
         except Exception as error:  # Without this the peer would silently never be called again.
             self._on_fatal(error)
@@ -261,22 +273,38 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     def _is_greeting(self, peer: PeerNode) -> bool:
         return any(link.expected is peer for link in self._greeting)
 
-    async def _call_once(self, peer: PeerNode) -> None:
+    async def _call_once(self, peer: PeerNode, dialer: Dialer) -> None:
         try:
-            async with asyncio.timeout(GREETING_TIMEOUT_S):
-                found = await self._loop.getaddrinfo(peer.host, peer.port, type=socket.SOCK_STREAM)
-                family, type_, protocol, _, address = found[0]
-                sock = socket.socket(family, type_, protocol)
-                try:
-                    sock.setblocking(False)
-                    await self._loop.sock_connect(sock, address)
-                except BaseException:
-                    sock.close()
-                    raise
-        except (OSError, TimeoutError) as error:
+            sock = await dialer.connect()
+        except Unreachable as error:
             logger.debug("node %s at %s cannot be reached: %s", peer.id, peer.address, error)
             return
         self._greet(_Link(self, sock, expected=peer))
+
+    async def _warn_while_unlinked(self, peer: PeerNode) -> None:
+        while True:
+            was_linked = self.is_linked(peer)
+            await asyncio.sleep(UNLINKED_WARNING_S)
+            if was_linked or self.is_linked(peer):
+                continue
+            reason = await self._diagnose(peer)
+            if not self.is_linked(peer):
+                own = self._members.own.id
+                logger.warning(
+                    "%s: no link to node %s at %s: %s", own, peer.id, peer.address, reason
+                )
+                await asyncio.sleep(LOG_PERIOD_S - UNLINKED_WARNING_S)
+
+    async def _diagnose(self, peer: PeerNode) -> str:
+        """Probes the peer's port, since a node that waits to be dialled sees no error otherwise."""
+        try:
+            (await Dialer(peer.host, peer.port).connect()).close()
+        except Unreachable as error:
+            return str(error)
+        return (
+            "its port accepts connections; check its log, and that it can reach"
+            f" {self._members.own.address}"
+        )
 
     def _accept(self, fd: int, event: int) -> None:
         for _ in range(16):
@@ -821,30 +849,17 @@ def _ignore(node: PeerNode, what: object) -> None:
     """Until somebody listens."""
 
 
-def _listen(node: PeerNode) -> socket.socket:
+def _listen(address: str) -> socket.socket:
     try:
-        found = socket.getaddrinfo(node.host, node.port, type=socket.SOCK_STREAM)
-        family, type_, protocol, _, address = found[0]
-        listener = socket.socket(family, type_, protocol)
+        listener = listen(address, backlog=GREETING_LINKS_MAX)
     except OSError as error:
-        raise AddressRefused(
-            f"Raft address {node.address} cannot be used: {error.strerror}"
-        ) from error
-    try:
-        listener.setblocking(False)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(address)
-        listener.listen(GREETING_LINKS_MAX)
-    except OSError as error:
-        listener.close()
         if error.errno == errno.EADDRINUSE:
             raise AddressInUse(
-                f"Raft address {node.address} is in use by another process;"
+                f"Raft address {address} is in use by another process;"
                 " stop it or give this node another port"
             ) from error
-        raise AddressRefused(
-            f"Raft address {node.address} cannot be used: {error.strerror}"
-        ) from error
+        raise AddressRefused(f"Raft address {address} cannot be used: {error.strerror}") from error
+    listener.setblocking(False)
     return listener
 
 
@@ -853,7 +868,7 @@ def _remote(sock: socket.socket) -> str:
         host, port = sock.getpeername()[:2]
     except OSError:
         return "unknown address:0"
-    return f"{host}:{port}"
+    return f"{host.removeprefix('::ffff:')}:{port}"  # IPv4 peers of a dual-stack listener
 
 
 def _tls_fault(error: ssl.SSLError) -> tuple[Refusal, str]:

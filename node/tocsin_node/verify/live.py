@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from tocsin import ApiError, AsyncClient, Job, RetryPolicy, Run
+from tocsin._transport.channel import resolve
 from tocsin._transport.cluster_file import endpoints
 from tocsin.errors import NotFound
 from tocsin_node.verify.cluster import Cluster, DrillFailed
@@ -58,6 +59,8 @@ class LiveCluster(Cluster):
     def __init__(self, folder: Path, address: str, queue: str) -> None:
         super().__init__(folder, list(endpoints(address).api), None, address=address)
         self.queue = queue
+        file = resolve(address).credentials
+        self.credentials = file.path if file else None  # for the workers
 
     @asynccontextmanager
     async def up(self, workers: Sequence[str], slots: int) -> AsyncIterator[None]:

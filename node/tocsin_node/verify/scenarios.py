@@ -332,7 +332,7 @@ async def _told(
 async def retried_triggers(drill: Drill) -> None:
     """Each id goes to every node at once, again through a leader's death, and once more later."""
     nodes = list(api_addresses(drill.cluster).values())
-    clients = [AsyncClient(address, timeout=CALL_WITHIN_S) for address in nodes]
+    clients = [AsyncClient(address, timeout=CALL_WITHIN_S, credentials="") for address in nodes]
     names: dict[str, set[str]] = {}
 
     async def ask(client: AsyncClient, request_id: str) -> None:

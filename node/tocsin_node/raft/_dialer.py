@@ -1,0 +1,93 @@
+"""Opens TCP connections to a peer whose name may resolve late, change, or have dead records."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import socket
+from typing import Any
+
+CONNECT_TIMEOUT_S = 4.0
+NEXT_RECORD_DELAY_S = 0.25  # how long a record is tried alone before the next one joins it
+RESOLVE_PERIOD_S = 1.0
+
+
+class Unreachable(Exception):
+    """No connection could be made. The message gives the reason for each record."""
+
+
+class Dialer:
+    """Connects to one host and port."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._host = host
+        self._port = port
+        self._records: list[Any] = []
+        self._resolve_error = ""
+        self._resolved_at = -math.inf
+        self._attempts = 0
+
+    async def connect(self) -> socket.socket:
+        """Returns a non-blocking socket to the first record that accepts. Raises Unreachable."""
+        await self._resolve()
+        if not self._records:
+            raise Unreachable(f"cannot resolve {self._host}: {self._resolve_error}")
+        # A stale record may accept connections for something else, so each takes a turn first.
+        first = self._attempts % len(self._records)
+        self._attempts += 1
+        return await _race(self._records[first:] + self._records[:first])
+
+    async def _resolve(self) -> None:
+        """Refreshes the records. The last known ones stay in use while lookups fail."""
+        loop = asyncio.get_running_loop()
+        if loop.time() - self._resolved_at < RESOLVE_PERIOD_S:
+            return
+        try:
+            # No timeout of our own: an abandoned lookup would still occupy an executor thread.
+            self._records = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        except OSError as error:
+            self._resolve_error = error.strerror or str(error)
+        self._resolved_at = loop.time()
+
+
+async def _race(records: list[Any]) -> socket.socket:
+    pending: set[asyncio.Task[socket.socket | str]] = set()
+    reasons: list[str] = []
+    try:
+        while records or pending:
+            if records:
+                pending.add(asyncio.create_task(_connect(records.pop(0))))
+            delay = NEXT_RECORD_DELAY_S if records else None
+            done, _ = await asyncio.wait(
+                pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in done:
+                pending.remove(task)
+                if not isinstance(result := task.result(), str):
+                    return result
+                reasons.append(result)
+    finally:
+        for task in pending:
+            if task.cancel() or task.cancelled():
+                continue
+            if not isinstance(unused := task.result(), str):
+                unused.close()
+    raise Unreachable("; ".join(sorted(reasons)))
+
+
+async def _connect(record: Any) -> socket.socket | str:
+    """The connected socket, or the reason for the failure."""
+    family, kind, protocol, _, address = record
+    try:
+        sock = socket.socket(family, kind, protocol)
+        try:
+            sock.setblocking(False)
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await asyncio.get_running_loop().sock_connect(sock, address)
+        except BaseException:
+            sock.close()
+            raise
+    except OSError as error:
+        return f"{address[0]}: {os.strerror(error.errno) if error.errno else 'no response'}"
+    return sock
