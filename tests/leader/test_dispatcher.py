@@ -10,13 +10,14 @@ import pytest
 
 from tests.support.leader import JOB, Node, freeze, together, until, virtual
 from tocsin.v1 import worker_pb2
+from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack, single_commands
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.leader.dispatch import dispatcher
-from tocsin_node.leader.dispatch.dispatcher import FRAME_BYTES_MAX
+from tocsin_node.leader.dispatch import placement
 from tocsin_node.leader.dispatch.ready import ReadyOrder
+from tocsin_node.leader.dispatch.sessions import FRAME_BYTES_MAX
 from tocsin_node.schedule import jitter_ms
 
 
@@ -146,7 +147,6 @@ async def test_a_run_of_a_herd_does_not_go_beside_a_more_urgent_one_of_its_job()
         await node.create(every_s=30, overlap=Overlap.QUEUE_ALL)
         await until(lambda: len(node.state.waiting) == 1)
         (fired,) = node.state.waiting
-        assert node.run(fired).herd is not None
         await node.update(priority=9, schedules=())
         urgent = await node.trigger()
         small, large = node.worker(slots=1), node.worker(worker_id="w2", slots=1_000)
@@ -170,7 +170,6 @@ async def test_a_run_of_a_herd_that_was_cancelled_is_not_given_out() -> None:
             await node.create(name, schedules=(each_minute,))
         await until(lambda: len(node.state.waiting) == 2, within_s=90)
         wanted, unwanted = sorted(node.state.waiting)  # the first in line is looked at in any case
-        assert node.run(unwanted).herd is not None
         await node.cancel(unwanted)
         worker = node.worker(slots=1_000)
         await worker.greet()
@@ -180,11 +179,11 @@ async def test_a_run_of_a_herd_that_was_cancelled_is_not_given_out() -> None:
 
 @virtual
 async def test_behind_many_cancelled_runs_a_herd_goes_on() -> None:
-    """They are dropped in steps, and none makes its job more than one of the herd."""
+    """They are dropped in steps."""
     each_minute = Schedule(ScheduleKind.CRON, cron="* * * * *", time_zone="Europe/Paris")
     names = [f"default/{number:02}" for number in range(30)]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(dispatcher, "PASSED_MAX", 3)
+        patch.setattr(placement, "SKIPS_MAX", 3)
         async with Node() as node:
             for name in names:
                 await node.create(name, schedules=(each_minute,))
@@ -195,19 +194,17 @@ async def test_behind_many_cancelled_runs_a_herd_goes_on() -> None:
                 await node.cancel(name)
             await until(lambda: len(node.state.waiting) == 31, within_s=90)
             runs = sorted(node.state.waiting)
-            assert node.state.books.keys().isdisjoint(names)
             worker = node.worker(slots=1_000)
             await worker.greet()
             assert sorted(await worker.take_runs(31)) == runs
-            assert len(node.state.books.keys() & set(names)) <= 1
 
 
 @virtual
 async def test_behind_many_cancelled_runs_nobody_else_waits() -> None:
     """Not even a worker that has more to do than the one for which they are passed over."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(dispatcher, "PASSED_MAX", 1)
-        patch.setattr(dispatcher, "SLICE_MS", 0)  # this loop's time stands still while it works
+        patch.setattr(placement, "SKIPS_MAX", 1)
+        patch.setattr(slicing, "SLICE_MS", 0)  # this loop's time stands still while it works
         async with Node() as node:
             for name in ("default/many", "default/other"):
                 handler = name.removeprefix("default/")
@@ -677,7 +674,7 @@ async def test_workers_are_listed_with_what_they_hold() -> None:
 async def test_namespaces_share_a_worker_while_very_many_runs_wait(
     monkeypatch: pytest.MonkeyPatch, differs: str
 ) -> None:
-    monkeypatch.setattr(dispatcher, "HERD_MIN", 100)
+    monkeypatch.setattr(placement, "BACKLOG_MIN", 100)
     async with Node() as node:
         deadline_ms = 3_600_000 if differs == "deadline" else None
         for number in range(100):
@@ -702,17 +699,17 @@ async def test_slow_picks_yield_to_the_event_loop_within_a_slice(monkeypatch):
             await node.create(f"t{team}/job")
             await node.trigger(f"t{team}/job")
         loop = asyncio.get_running_loop()
-        next_line = ReadyOrder.next_line
+        next_queue = ReadyOrder.next_queue
         waits_ms = []
 
         def slow(*args):
             began = loop.time()
             loop.call_soon(lambda: waits_ms.append(round((loop.time() - began) * 1000)))
             freeze(0.002)
-            return next_line(*args)
+            return next_queue(*args)
 
-        monkeypatch.setattr(ReadyOrder, "next_line", slow)
+        monkeypatch.setattr(ReadyOrder, "next_queue", slow)
         worker = node.worker(slots=5000)
         await worker.greet()
         assert len(set(await worker.take_runs(40))) == 40
-        assert max(waits_ms) == dispatcher.SLICE_MS
+        assert max(waits_ms) == slicing.SLICE_MS

@@ -102,14 +102,14 @@ async def test_a_worker_that_does_not_answer_is_told_of_and_one_that_redials_is_
         assert refused.value.reason == "WORKER_SILENT"
         assert asyncio.get_running_loop().time() - began == pytest.approx(ANSWER_WITHIN_S)
         call = ask(node)
-        await until(lambda: len(node.dispatcher.session_watchers) == 1)
+        await until(lambda: len(node.dispatcher.sessions.watchers) == 1)
         await worker.close()
         again = node.worker()
         await again.greet()
         await again.next("drain")
         again.send(drain=worker_pb2.Drain(reason="x"))
         assert len((await call).workers) == 1
-        assert not node.dispatcher.session_watchers
+        assert not node.dispatcher.sessions.watchers
 
 
 @virtual

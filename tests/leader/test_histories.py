@@ -11,14 +11,16 @@ import asyncio
 import contextlib
 import os
 import random
+from operator import attrgetter
 
 import pytest
 
 from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
+from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, Schedule, ScheduleKind, ScopeKind
-from tocsin_node.leader.dispatch import dispatcher
+from tocsin_node.leader.dispatch import placement
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown
 from tocsin_node.replica import Refused
 
@@ -30,8 +32,9 @@ TOGETHER = Schedule(ScheduleKind.CRON, cron="*/5 * * * * *", time_zone="UTC")
 GATES = ((ScopeKind.QUEUE, "default"), (ScopeKind.NAMESPACE, "a"))
 # What the leader remembers of runs, all of which have ended.
 REMEMBERED = (
-    *("_granting", "_granting_alone", "_holders", "_holder_of", "_cancelled", "_places"),
-    *("_blocked", "_blocked_at", "progress"),
+    *("holders._held", "holders._holder_of", "holders._cancelled", "progress"),
+    *("_placement._tickets", "_placement._blocked", "_placement.ready"),
+    *("_placement.capacity._reserved", "_placement.capacity._exclusive"),
 )
 
 
@@ -137,10 +140,10 @@ def test_nothing_waits_for_ever_and_nothing_is_remembered(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rng = random.Random(seed)
-    monkeypatch.setattr(dispatcher, "SLICE_MS", rng.choice((0, 4)))
-    monkeypatch.setattr(dispatcher, "SLICE_STEPS", rng.choice((1, 50)))
-    monkeypatch.setattr(dispatcher, "INHERITED_MAX", rng.choice((1, 3, 250)))
-    monkeypatch.setattr(dispatcher, "PASSED_MAX", rng.choice((1, 3, 1_000)))
+    monkeypatch.setattr(slicing, "SLICE_MS", rng.choice((0, 4)))
+    monkeypatch.setattr(slicing, "STEPS_PER_CHECK", rng.choice((1, 50)))
+    monkeypatch.setattr(placement, "BATCH_MAX", rng.choice((1, 3, 250)))
+    monkeypatch.setattr(placement, "SKIPS_MAX", rng.choice((1, 3, 1_000)))
     play(seed, rng)
 
 
@@ -172,7 +175,7 @@ async def play(seed: int, rng: random.Random) -> None:
     state = node.state
     await until(lambda: not state.waiting and not state.leases, within_s=3_600)
     await asyncio.sleep(5)
-    kept = {name: getattr(node.dispatcher, name) for name in REMEMBERED}
+    kept = {name: attrgetter(name)(node.dispatcher) for name in REMEMBERED}
     assert not any(kept.values()), f"seed {seed}: {kept}"
     assert sum(worker.taken for worker in workers), f"seed {seed} gave nothing out"
     for task in tasks:

@@ -7,35 +7,43 @@ import random
 
 import pytest
 
-from tests.support.machine import Machine
+from tocsin_node.core.model import JobSpec
 from tocsin_node.leader.dispatch import ready
-from tocsin_node.leader.dispatch.ready import AGING_MS, ReadyOrder
-
-KEY = ("default", "h")
-JOB = Machine().create()
+from tocsin_node.leader.dispatch.ready import AGING_MS, NAMESPACE, QUEUE, Offer, ReadyOrder, Ticket
 
 
 class Line:
     """An order, and the runs that are in it."""
 
-    def __init__(self) -> None:
-        self.ready: set[str] = set()
-        self.order = ReadyOrder(lambda run: run in self.ready)
-        self.shut: set[str] = set()
+    def __init__(self, limited=()):
+        self.ready = {}
+        self.shut = set()
+        self.order = ReadyOrder(lambda s: int(s[1] not in self.shut), lambda s: s[1] in limited)
+        self.offers = {}
+        self.numbers = itertools.count(1)
 
-    def push(self, run: str, *, priority: int = 5, due_ms: int = 0, handler: str = "h") -> None:
-        self.ready.add(run)
-        namespace = run.partition("/")[0]
-        self.order.line(("default", handler), priority, namespace).push(due_ms, run)
+    def push(self, run, *, priority=5, due_ms=0, handler="h", queue="default"):
+        spec = JobSpec(handler, queue=queue, priority=priority)
+        self.ready[run] = Ticket(due_ms, next(self.numbers), run, run, run.split("/")[0], spec, b"")
+        self.order.push(self.ready[run])
 
-    def next(self, *handlers: str) -> str | None:
-        keys = [("default", handler) for handler in handlers or ("h",)]
-        line = self.order.next_line(keys, self.shut.__contains__)
-        if line is None:
+    def withdraw(self, run):
+        self.order.withdraw(self.ready.pop(run))
+
+    def next(self, *handlers, queues=("default",), skips=10**9):
+        names = frozenset(queues), frozenset(handlers or ("h",))
+        if names not in self.offers:
+            self.offers[names] = Offer(*names)
+            self.order.add_offer(self.offers[names])
+        if self.order.outdated:
+            list(self.order.regroup())
+        self.order.skips_left = skips
+        found = self.order.next_queue(self.offers[names])
+        if found is None:
             return None
-        run = line.pop()
-        self.order.gave(line, 1)
-        self.ready.discard(run)
+        run = self.order.pop(*found).run
+        self.order.charge(found[0], 1, 1)
+        del self.ready[run]
         return run
 
     def all(self, *handlers: str) -> list[str]:
@@ -77,9 +85,9 @@ def test_a_namespace_that_is_shut_is_passed_over_until_it_opens() -> None:
     line.push("b/1", due_ms=10)
     assert line.all() == ["b/1"]
     line.push("a/2")
-    assert line.order.parked() == ["a"]
+    assert line.order.closed == {(NAMESPACE, "a")}
     line.shut.clear()
-    line.order.reopen("a")
+    line.order.reopen((NAMESPACE, "a"), 1)
     assert line.all() == ["a/1", "a/2"]
 
 
@@ -87,7 +95,7 @@ def test_what_left_the_order_is_not_given_out() -> None:
     line = Line()
     line.push("a/1")
     line.push("a/2")
-    line.ready.discard("a/1")
+    line.withdraw("a/1")
     assert line.all() == ["a/2"]
 
 
@@ -134,61 +142,52 @@ def test_between_two_turns_of_a_namespace_each_other_one_has_one_at_most(seed: i
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_taken_together_runs_come_in_the_order_of_one_by_one(seed: int) -> None:
-    rng = random.Random(seed)
-    single, line = (ready.Line(KEY, priority=5, namespace="a") for _ in range(2))
-    due: dict[str, int] = {}
-    for number in range(50):
-        due_ms, runs = rng.randrange(20) + number, [f"a/{number}", f"a/{number}-again"]
-        due |= dict.fromkeys(runs, due_ms)
-        are_alike = rng.random() < 0.5
-        for each in (single, line):
-            if are_alike:
-                each.push_alike(due_ms, runs, [JOB, JOB])
-            else:
-                for run in runs:
-                    each.push(due_ms, run)
-    found: list[str] = []
-    while line:
-        alike = list(line.next_alike(rng.randrange(1, 10)))
-        assert all(job is JOB for _, job in alike), f"seed {seed}"
-        if alike:
-            count = rng.randrange(len(alike) + 1)
-            line.drop(count)
-            found += [name for name, _ in alike[:count]]
-        elif rng.random() < 0.5:
-            found.append(line.pop())
+def test_the_order_equals_a_full_scan(seed, monkeypatch):
+    monkeypatch.setattr(ready, "CORRECTIONS_PER_RUN", 1_000)
+    monkeypatch.setattr(ready, "GARBAGE_MIN", -20)  # compact often
+    rng, line = random.Random(seed), Line(limited="pq")
+    line.next(*"xyz", queues="pqrs")
+    turns = {}
+    for step, due_ms in enumerate(rng.sample(range(10 * AGING_MS), 1_500)):
+        action = rng.random()
+        if action < 0.45:
+            team, priority = rng.choice("abcd"), rng.choice((3, 5, 8))
+            where = {"queue": rng.choice("pqrs"), "handler": rng.choice("xyz")}
+            line.push(f"{team}/{step}", priority=priority, due_ms=due_ms, **where)
+            turns.setdefault((priority, team), step)
+        elif action < 0.5 and line.ready:
+            line.withdraw(rng.choice(list(line.ready)))
+        elif action < 0.6:
+            name = rng.choice("abpq")
+            line.shut ^= {name}
+            line.order.reopen((NAMESPACE if name in "ab" else QUEUE, name), 1_000)
         else:
-            found += itertools.islice(line.take(), rng.randrange(10))
-    assert found == list(single.take()), f"seed {seed}"
-    assert [due[run] for run in found] == sorted(due.values()), f"seed {seed}"
-
-
-def test_a_herd_is_told_together_though_others_come_between() -> None:
-    line = ready.Line(KEY, priority=5, namespace="a")
-    line.push_alike(1_000, ["a/1", "a/2"], [JOB, JOB])
-    line.push(1_500, "a/triggered")
-    line.push_alike(1_500, ["a/next"], [JOB])
-    line.push_alike(1_000, ["a/3", "a/4"], [JOB, JOB])
-    line.push(900, "a/late")
-    told = []
-    while line:
-        alike = [name for name, _ in line.next_alike(10)]
-        line.drop(len(alike))
-        told.append(alike or line.pop())
-    assert told == ["a/late", ["a/1", "a/2"], ["a/3", "a/4"], ["a/next"], "a/triggered"]
+            queues, handlers = rng.sample("pqrs", rng.randint(1, 4)), rng.sample("xyz", 2)
+            heads = {}
+            for t in sorted(
+                line.ready.values(), key=lambda t: (turns[t.spec.priority, t.namespace], t)
+            ):
+                served = t.spec.queue in queues and t.spec.handler in handlers
+                if served and not line.shut & {t.namespace, t.spec.queue}:
+                    heads.setdefault(t.spec.priority, t)
+            first = min(heads.values(), key=Ticket.rank, default=None)
+            assert line.next(*handlers, queues=queues) == (first and first.run), f"seed {seed}"
+            if first:
+                turns[first.spec.priority, first.namespace] = step
+        due_times = [ticket.due_time_ms for ticket in line.ready.values()]
+        assert line.order.oldest_due_time_ms() == min(due_times, default=None)
 
 
 def test_what_left_the_order_is_dropped_in_steps() -> None:
     """Meanwhile nothing else is given out: what is behind them may be more urgent."""
     line = Line()
+    assert line.next() is None
     for number in range(10):
         line.push(f"a/{number}", priority=9)
     line.push("a/less urgent", priority=1)
-    line.ready -= {f"a/{number}" for number in range(9)}
+    for number in range(9):
+        line.withdraw(f"a/{number}")
     for _ in range(2):
-        line.order.looks_left = 4
-        assert line.next() is None
-        assert not line.order.looks_left
-    line.order.looks_left = 4
+        assert line.next(skips=4) is None
+        assert line.order.skips_left <= 0
     assert line.all() == ["a/9", "a/less urgent"]

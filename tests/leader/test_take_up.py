@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from tests.support.leader import JOB, Node, freeze, until, virtual
+from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, Schedule, ScheduleKind
-from tocsin_node.leader.dispatch import dispatcher
 
 RUNS = 2_000
 LOOKS_MAX = 1_000  # between two turns of the event loop, by all loops together
@@ -57,14 +57,9 @@ class CountedName(str):
 async def counted(node: Node) -> AsyncIterator[Looks]:
     """The waiting runs of a node that does not lead, with names that count."""
     looks = Looks()
-    books = node.state.waiting.books
-    waiting = dict(books)
-    books.clear()
-    for name, book in waiting.items():
-        one = CountedName(name)
-        one.looks = looks
-        books[one] = book
-    looks.now = looks.all = 0
+    names = [CountedName(name) for name in node.state.waiting.names()]
+    for name in names:
+        name.looks = looks
 
     async def turns() -> None:
         while True:
@@ -73,7 +68,9 @@ async def counted(node: Node) -> AsyncIterator[Looks]:
 
     watcher = asyncio.ensure_future(turns())
     try:
-        yield looks
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(node.state.waiting), "names", lambda _: names)
+            yield looks
         looks.turn()
     finally:
         watcher.cancel()
@@ -115,7 +112,7 @@ async def test_what_changes_while_a_term_takes_up_its_runs_is_not_missed(
 ) -> None:
     node = Node()
     names = await crowded(node, start_deadline_ms=60_000)
-    monkeypatch.setattr(dispatcher, "SLICE_MS", 0)  # this loop's time stands still while it works
+    monkeypatch.setattr(slicing, "SLICE_MS", 0)  # this loop's time stands still while it works
     node.elect()
     await asyncio.sleep(0)
     # The first and the last of the line end, another one comes.
@@ -142,7 +139,7 @@ async def test_a_term_that_ends_while_it_takes_up_its_runs_leaves_nothing_behind
 ) -> None:
     node = Node()
     names = await crowded(node, start_deadline_ms=60_000)
-    monkeypatch.setattr(dispatcher, "SLICE_MS", 0)  # this loop's time stands still while it works
+    monkeypatch.setattr(slicing, "SLICE_MS", 0)  # this loop's time stands still while it works
     node.elect()
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -169,8 +166,8 @@ async def test_what_waits_for_a_key_goes_on_though_its_holder_ended_before_it_wa
     assert await before.take_runs(1) == [held]
     await before.close()
     await node.depose()
-    monkeypatch.setattr(dispatcher, "SLICE_MS", 0)  # this loop's time stands still while it works
-    monkeypatch.setattr(dispatcher, "SLICE_STEPS", 1)
+    monkeypatch.setattr(slicing, "SLICE_MS", 0)  # this loop's time stands still while it works
+    monkeypatch.setattr(slicing, "STEPS_PER_CHECK", 1)
     node.elect()
     waits = await node.trigger("default/next")
     await node.propose(c.Complete(held, node.run(held).last_token, AttemptOutcome.SUCCEEDED))
@@ -202,6 +199,5 @@ async def test_a_new_leader_gives_out_a_herd_as_one() -> None:
     while len(payloads) < len(names) - 1:
         payloads |= {item.lease.run: item.payload for item in await worker.take()}
     assert payloads == {run: run.rpartition("/")[0].encode() for run in (changed, *alike)}
-    assert node.state.books.keys().isdisjoint(names[3:]), "only the next one is looked at with them"
     await worker.close()
     await node.stop()

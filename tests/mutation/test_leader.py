@@ -26,7 +26,10 @@ from tocsin.worker._lease import LeaseTable
 from tocsin_node.core.fastpath import firing
 from tocsin_node.core.rules import backfill
 from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.dispatch.capacity import Capacity
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.leases import Leases, LeaseTime
 from tocsin_node.leader.ticker import Ticker
 
@@ -69,7 +72,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an assignment counts as received before all of its frames are",
-        Dispatcher.credit,
+        Sessions.credit,
         "not unseen or unseen[0][2] != token",
         "True",
         noticed_by=test_leases.test_a_grant_in_several_frames_is_confirmed_by_the_last_of_them,
@@ -127,8 +130,8 @@ MUTATIONS = (
     ),
     Mutation(
         "a run is given out past one that is ready",
-        Dispatcher._pick_ahead,
-        "next(self._open_keys(session), None) is None",
+        Placement._idle_session,
+        "ready.next_queue(offer) is None",
         "True",
         noticed_by=test_ahead.test_no_run_is_given_out_past_one_that_is_ready,
     ),
@@ -141,8 +144,8 @@ MUTATIONS = (
     ),
     Mutation(
         "of runs that are given out together, one goes beside another of its job",
-        Dispatcher._take_alike,
-        "not herd.under_way",
+        Capacity.blocker,
+        "rules.excluded_by(state, run)",
         "False",
         noticed_by=(
             test_dispatcher.test_a_run_of_a_herd_does_not_go_beside_a_more_urgent_one_of_its_job
@@ -150,16 +153,16 @@ MUTATIONS = (
     ),
     Mutation(
         "of runs that are given out together, one is no longer wanted",
-        Dispatcher._take_alike,
-        "name in left",
+        Placement.remove,
+        "ticket.place is not GRANTING",
         "False",
         noticed_by=test_dispatcher.test_a_run_of_a_herd_that_was_cancelled_is_not_given_out,
     ),
     Mutation(
         "what is behind many cancelled runs is forgotten",
-        Dispatcher._pass,
-        "or self._cut_short",
-        "",
+        Placement.pick,
+        "taken or ready.skips_left > 0",
+        "True",
         noticed_by=test_dispatcher.test_behind_many_cancelled_runs_a_herd_goes_on,
     ),
     Mutation(

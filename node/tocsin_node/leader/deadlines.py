@@ -11,7 +11,6 @@ import asyncio
 import heapq
 import logging
 from collections.abc import Iterator
-from itertools import islice
 
 from tocsin_node.core.command import Lapse
 from tocsin_node.core.result import Reason, Rejected
@@ -19,9 +18,9 @@ from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
 
 BATCH_MAX = 1_000
-INHERITED_MAX = 500  # runs that waited before this leader, looked at in one step
 
 # The run was granted, ended, or came to cover a further occurrence: all is well.
 _MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE})
@@ -44,21 +43,17 @@ class Deadlines(LeaderLoop):
         """Begins with the runs that wait in the state."""
         self._due.clear()
         self._ending.clear()
-        # Runs of herds have no deadline. Looked at in slices; a run that changes before its turn
-        # comes is watched for its change.
-        self._inherited = iter(list(self._replica.state.waiting.books))
+        self._inherited = iter(self._replica.state.waiting.names())
 
     async def _clean_up(self) -> None:
         self._inherited = None
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None:
-            books = self._replica.state.waiting.books
+            template_of = changes.state.template_of
             for run in changes.waiting:
-                if run.herd is None:
-                    book = books[run.name]
-                    if not (book.is_plain and book.version == run.version):
-                        self._watch(run.name)  # others have none
+                if template_of(run).start_deadline_ms is not None:
+                    self._watch(run.name)
 
     def _watch(self, name: str) -> None:
         state = self._replica.state
@@ -71,19 +66,15 @@ class Deadlines(LeaderLoop):
 
     async def _pass(self) -> None:
         """Proposes the end of what is overdue, or sleeps until something may be."""
+        time_slice = TimeSlice(self._replica.clock)
         if self._inherited is not None:
-            names = list(islice(self._inherited, INHERITED_MAX))
-            if not names:
-                self._inherited = None
-            for name in names:
-                self._watch(name)
-            await asyncio.sleep(0)
-            return
-        batch = self._overdue()
+            await time_slice.run(map(self._watch, self._inherited))
+            self._inherited = None
+        batch = await self._overdue(time_slice)
         if batch:
             self._ending.update(batch)
             self._tasks.spawn(self._end(batch), "ending runs that missed their start deadline")
-            await asyncio.sleep(0)
+            await time_slice.pause()
             return
         sleep_ms = None
         if self._due:
@@ -91,7 +82,7 @@ class Deadlines(LeaderLoop):
             sleep_ms = max(1, min(sleep_ms, SLEEP_MS_MAX))
         await self._wake.wait(sleep_ms)
 
-    def _overdue(self) -> list[str]:
+    async def _overdue(self, time_slice: TimeSlice) -> list[str]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         found: dict[str, None] = {}
         while self._due and self._due[0][0] < now_ms and len(found) < BATCH_MAX:
@@ -100,6 +91,7 @@ class Deadlines(LeaderLoop):
             late = run is not None and rules.past_deadline(state, run, now_ms=now_ms)
             if late and name not in self._ending:
                 found[name] = None
+            await time_slice.pause_if_expired()
         return list(found)
 
     async def _end(self, names: list[str]) -> None:

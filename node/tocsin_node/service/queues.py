@@ -16,7 +16,7 @@ from tocsin_node import admission
 from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, namespace_of
-from tocsin_node.leader.dispatch.dispatcher import WorkerInfo
+from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.replica import Replica
 from tocsin_node.service._filters import queue_filter
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token

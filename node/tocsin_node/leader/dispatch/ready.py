@@ -1,303 +1,402 @@
-"""The order in which ready runs are given out: priority with aging, fair turns, then age.
+"""The order in which ready runs are dispatched: priority with aging, fair turns, then due time.
 
-Owns the order alone, in memory. Within a queue and handler, runs are kept by priority and by
-namespace. Namespaces of equal priority take turns, however much each has waiting; within one, what
-was due first goes first. Between priorities, a step weighs as much as `AGING_MS` of waiting: a run
-of the lowest priority comes before one of the highest that was due nine such times after it, so
-none waits for ever behind a stream of more urgent ones. Refuses to know leases, limits and
-sessions: what is ready, and which namespace may have nothing now, it is told.
+Namespaces of equal priority take turns, whatever their backlog. Within a namespace the earliest due
+time goes first. One priority level is worth `AGING_MS` of waiting, so no run starves.
+
+    Offer       the queues and handlers of a worker, shared by all workers that name the same
+    Pool        the (queue, handler) pairs served by the same offers and under the same queue limit
+    _Level      one priority of a pool: a heap of its ready queues, by their namespaces' turns
+    ReadyQueue  one namespace of a level: a heap of tickets, by due time
+
+A run is in exactly one ready queue. Each offer has a heap of its levels per priority. Heap keys are
+lower bounds, corrected when they reach the top, and a level notifies its offers when its key falls.
 """
 
 from __future__ import annotations
 
-import heapq
+import enum
 import itertools
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, KeysView, Sequence
+import sys
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from heapq import heappop, heappush, heapreplace
 
-from tocsin_node.core.model import Job
+import msgspec
 
-AGING_MS = 60_000  # waiting that weighs as much as one step of priority
-PASSED_MAX = 1_000  # runs that are found not to be ready, between two turns of the event loop
+from tocsin_node.core.model import JobSpec, Scope, ScopeKind
+
+AGING_MS = 60_000  # waiting that is worth one priority level
+SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it gives way
+GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs are ready
+# The end of a turn outdates a heap key in each ready queue of the namespace. Turns are long enough
+# to spread that cost to this many corrections per run.
+CORRECTIONS_PER_RUN = 4
+UNLIMITED = sys.maxsize
+QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
 Key = tuple[str, str]  # queue, handler
 
 
+class Place(enum.Enum):
+    READY = enum.auto()  # also while its queue or namespace is paused or at a limit
+    DELAYED = enum.auto()  # until a known time
+    BLOCKED = enum.auto()  # by its job or concurrency key
+    GRANTING = enum.auto()  # its grant has been proposed
+    NOWHERE = enum.auto()
+
+
+READY, DELAYED, BLOCKED, GRANTING, NOWHERE = Place  # globals are faster than enum attributes
+
+
+class Ticket(msgspec.Struct, order=True, gc=False):
+    """A waiting run. When the run changes it gets a new ticket, and heaps skip the old one."""
+
+    due_time_ms: int
+    number: int  # unique, so comparisons end here
+    run: str
+    job: str
+    namespace: str
+    spec: JobSpec  # its own payload may be missing
+    payload: bytes
+    place: Place = NOWHERE
+
+    def rank(self) -> int:
+        """Orders runs of different priorities, lowest first."""
+        return self.due_time_ms - self.spec.priority * AGING_MS
+
+
 @dataclass(slots=True, eq=False)
-class _Alike:
-    """Runs of a herd that came together, with their jobs."""
-
-    runs: Sequence[str]
-    jobs: Sequence[Job]
-    taken: int = 0  # of them, from the front
-
-
-class Line:
-    """The ready runs of one queue, handler, priority and namespace, by due time."""
-
-    __slots__ = (
-        "_alike",
-        "_came",
-        "_came_late",
-        "_in_order",
-        "is_alone",
-        "key",
-        "namespace",
-        "priority",
-    )
-
-    def __init__(self, key: Key, priority: int, namespace: str) -> None:
-        self.key = key
-        self.priority = priority
-        self.namespace = namespace
-        self.is_alone = False  # no other line has anything for who asked last
-        # Heap, by due time and by when they came; of those due at one instant they go first.
-        self._alike: list[tuple[int, int, _Alike]] = []
-        self._came = itertools.count()
-        # Other runs become ready about as they come due, so that hardly any needs the heap.
-        self._in_order: deque[tuple[int, str]] = deque()
-        self._came_late: list[tuple[int, str]] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._alike or self._in_order or self._came_late)
-
-    def push(self, due_time_ms: int, run: str) -> None:
-        """Adds a run."""
-        if not self._in_order or due_time_ms >= self._in_order[-1][0]:
-            self._in_order.append((due_time_ms, run))
-        else:
-            heapq.heappush(self._came_late, (due_time_ms, run))
-
-    def push_alike(self, due_time_ms: int, runs: Sequence[str], jobs: Sequence[Job]) -> None:
-        """Adds runs of a herd, at least one, in their order.
-
-        Args:
-            jobs: that of each, defined as it was when the herd began.
-        """
-        heapq.heappush(self._alike, (due_time_ms, next(self._came), _Alike(runs, jobs)))
-
-    def first(self) -> tuple[int, str]:
-        """Due time and name of the next run; there is one."""
-        others = self._others()
-        if self._is_alike_next(others):
-            due_time_ms, _, alike = self._alike[0]
-            return due_time_ms, alike.runs[alike.taken]
-        return others[0]
-
-    def pop(self) -> str:
-        """Takes out the next run; there is one."""
-        return next(self.take())
-
-    def _others(self) -> Sequence[tuple[int, str]]:
-        """What begins with the next run that did not come with others of its herd."""
-        in_order, came_late = self._in_order, self._came_late
-        is_late = not in_order or (bool(came_late) and came_late[0] < in_order[0])
-        return came_late if is_late else in_order
-
-    def _is_alike_next(self, others: Sequence[tuple[int, str]]) -> bool:
-        return bool(self._alike) and not (others and others[0][0] < self._alike[0][0])
-
-    def next_alike(self, most: int) -> Iterable[tuple[str, Job]]:
-        """The next runs, as far as they came with others of their herd, with their jobs.
-
-        Args:
-            most: at most so many; they stay where they are.
-        """
-        if not self._is_alike_next(self._others()):
-            return ()
-        _, _, alike = self._alike[0]
-        told = slice(alike.taken, alike.taken + most)
-        return zip(alike.runs[told], alike.jobs[told], strict=True)
-
-    def drop(self, count: int) -> None:
-        """Takes out so many of what `next_alike` told."""
-        if count:
-            _, _, alike = self._alike[0]
-            alike.taken += count
-            if alike.taken == len(alike.runs):
-                heapq.heappop(self._alike)
-
-    def take(self) -> Iterator[str]:
-        """Takes out one run after the other, for as long as it is asked for more."""
-        while self:
-            others = self._others()
-            if self._is_alike_next(others):
-                _, _, alike = self._alike[0]
-                run = alike.runs[alike.taken]
-                self.drop(1)
-                yield run
-            elif others is self._in_order:
-                yield self._in_order.popleft()[1]
-            else:
-                yield heapq.heappop(self._came_late)[1]
+class Offer:
+    queues: frozenset[str]
+    handlers: frozenset[str]
+    # By priority, heaps of (turn, due time, ticket number, item id, level).
+    heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
+    item_ids: dict[_Level, int] = field(default_factory=dict)  # of each level's valid heap item
+    notified: dict[_Level, None] = field(default_factory=dict)  # levels that need a new item
 
 
-@dataclass(slots=True)
+# The offers, the queue if it has limits, and the key if no offer serves it.
+_Signature = tuple[frozenset[Offer], Scope | None, Key | None]
+
+
+@dataclass(slots=True, eq=False)
+class Pool:
+    signature: _Signature
+    keys: list[Key] = field(default_factory=list)
+    levels: dict[int, _Level] = field(default_factory=dict)
+    unserved: list[Ticket] = field(default_factory=list)  # without offers no order is needed
+
+    @property
+    def offers(self) -> frozenset[Offer]:
+        return self.signature[0]
+
+
+@dataclass(slots=True, eq=False)
 class _Level:
-    """The ready runs of one queue, handler and priority."""
+    priority: int
+    limited_queue: Scope | None
+    watchers: list[Offer]  # those not notified since they last read this level
+    queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
+    turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)  # heap, without parked ones
 
-    turns: list[tuple[int, str]] = field(default_factory=list)  # heap; may lag behind `_served`
-    lines: dict[str, Line] = field(default_factory=dict)  # by namespace
+
+class _Turn(msgspec.Struct, gc=False):
+    """The place of a namespace in the rotation of one priority, across all pools."""
+
+    namespace: Scope
+    number: int
+    taken: int = 0  # runs dispatched in the current turn
+    queue_count: int = 0
+
+
+@dataclass(slots=True, eq=False)
+class ReadyQueue:
+    level: _Level
+    turn: _Turn
+    tickets: list[Ticket]
 
 
 class ReadyOrder:
-    """Ready runs in order.
+    """Ready runs in dispatch order.
 
     Args:
-        is_ready: whether a run is still where it was put; others are dropped when they come up.
+        room: how many more runs a queue or namespace may start now. One that has no room is skipped
+            until `reopen` is called for it.
+        has_limits: whether a queue has limits. Set `outdated` when an answer changes.
 
     Attributes:
-        looks_left: how many more may be found not to be ready, before `next_line` tells nothing
-            although something may be. Who asks sets it.
+        candidates: offers that may have gained work. The caller removes those it has served.
+        outdated: `regroup` must run before the order is exact again.
+        skips_left: at 0, `next_queue` returns None although runs may be ready. The caller sets it.
+        closed: the queues and namespaces that are being skipped.
     """
 
-    def __init__(self, is_ready: Callable[[str], bool]) -> None:
-        self._is_ready = is_ready
-        self.looks_left = PASSED_MAX
-        self._levels: dict[Key, dict[int, _Level]] = {}
-        self._served: dict[tuple[int, str], int] = {}  # when a namespace of a priority had its turn
-        self._given: dict[tuple[int, str], int] = {}  # runs of a turn that is not over
-        self._parked: dict[str, dict[tuple[Key, int], None]] = {}  # by namespace that is shut
-        self._turns = itertools.count(1)
+    def __init__(self, room: Callable[[Scope], int], has_limits: Callable[[Scope], bool]) -> None:
+        self._room = room
+        self._has_limits = has_limits
+        self.candidates: dict[Offer, None] = {}
+        self.outdated = False
+        self.skips_left = SKIPS_MAX
+        self.closed: set[Scope] = set()
+        self._offers_by_queue: dict[str, set[Offer]] = {}
+        self._offers_by_handler: dict[str, set[Offer]] = {}
+        self._pools: dict[_Signature, Pool] = {}
+        self._pool_by_key: dict[Key, Pool] = {}
+        self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
+        self._parked_levels: dict[Scope, dict[_Level, None]] = {}  # by queue
+        self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
+        self._numbers = itertools.count(1)
+        self._due_counts: dict[int, int] = {}  # ready runs by due time
+        self._count = 0
+        self._garbage = 0  # withdrawn tickets that are still stored
+        self._widest = 0  # most ready queues of one `_Turn` since the order was last empty
 
-    def clear(self) -> None:
-        self._levels.clear()
-        self._served.clear()
-        self._given.clear()
-        self._parked.clear()
-
-    def keys(self) -> KeysView[Key]:
-        """Queues and handlers that may have something ready."""
-        return self._levels.keys()
-
-    def parked(self) -> list[str]:
-        """Namespaces that were shut when their turn came, and have something ready."""
-        return list(self._parked)
-
-    def line(self, key: Key, priority: int, namespace: str) -> Line:
-        """Where to push runs; it is to be asked for anew after something was taken out."""
-        levels = self._levels.get(key)
-        if levels is None:
-            levels = self._levels[key] = {}
-        level = levels.get(priority)
-        if level is None:
-            level = levels[priority] = _Level()
-        line = level.lines.get(namespace)
-        if line is None:
-            line = level.lines[namespace] = Line(key, priority, namespace)
-            # One that was not here before begins at the end of the line.
-            turn = self._served.setdefault((priority, namespace), next(self._turns))
-            heapq.heappush(level.turns, (turn, namespace))
-        return line
-
-    def reopen(self, namespace: str) -> None:
-        """Lets a namespace take its turns again."""
-        for key, priority in self._parked.pop(namespace, ()):
-            level = self._levels.get(key, {}).get(priority)
-            if level is not None and namespace in level.lines:
-                heapq.heappush(level.turns, (self._served[priority, namespace], namespace))
-
-    def next_line(self, keys: Sequence[Key], is_shut: Callable[[str], bool]) -> Line | None:
-        """The line whose turn it is among some queues and handlers.
-
-        None: nothing is ready, or no looks are left.
-
-        Its first run is ready. Whoever takes runs out of it says so by `gave`, and asks again
-        after each, unless the line is alone.
-
-        Args:
-            is_shut: whether a namespace may have nothing now; it is passed over until `reopen`.
-        """
-        heads = 0
-        best: dict[int, tuple[int, int, str, Key, str]] = {}  # turn, due, run, key, namespace
-        for key in keys:
-            levels = self._levels.get(key)
-            if levels is None:
-                continue
-            for priority in list(levels):
-                head = self._head(key, priority, levels[priority], is_shut)
-                if head is None:
-                    if not levels[priority].lines:
-                        del levels[priority]
-                else:
-                    heads += len(levels[priority].turns)
-                    if priority not in best or head < best[priority]:
-                        best[priority] = head
-            if not levels:
-                del self._levels[key]
-        if not (best and self.looks_left):
-            return None
-        if len(best) == 1:
-            (priority,) = best
-        else:
-            priority = min(best, key=lambda step: (best[step][1] - step * AGING_MS, best[step][2]))
-        _, _, _, key, namespace = best[priority]
-        line = self._levels[key][priority].lines[namespace]
-        line.is_alone = heads == 1
-        return line
-
-    def gave(self, line: Line, count: int, *, turn: int = 1) -> None:
-        """Notes that runs of a line were given out.
-
-        Args:
-            turn: so many, of all lines of that priority and namespace, are a turn.
-        """
-        key = line.priority, line.namespace
-        given = self._given.pop(key, 0) + count
-        if given < turn:
-            self._given[key] = given
-        else:
-            self._served[key] = next(self._turns)
+    def __len__(self) -> int:
+        return self._count
 
     def oldest_due_time_ms(self) -> int | None:
-        """The earliest due time of what is next in each line; None: there is nothing.
+        return min(self._due_counts, default=None)
 
-        Behind very many that are not ready any more, a line is left out until it is asked again.
+    # -- offers and pools --------------------------------------------------------------------------
+
+    def add_offer(self, offer: Offer) -> None:
+        for index, name in self._index_entries(offer):
+            index.setdefault(name, set()).add(offer)
+        self.outdated = True
+
+    def remove_offer(self, offer: Offer) -> None:
+        for index, name in self._index_entries(offer):
+            index[name].remove(offer)
+            if not index[name]:
+                del index[name]
+        self.outdated = True
+
+    def _index_entries(self, offer: Offer) -> Iterator[tuple[dict[str, set[Offer]], str]]:
+        yield from ((self._offers_by_queue, name) for name in offer.queues)
+        yield from ((self._offers_by_handler, name) for name in offer.handlers)
+
+    def offers_for(self, queue: str, handler: str) -> frozenset[Offer]:
+        by_queue = self._offers_by_queue.get(queue, set())
+        return frozenset(by_queue.intersection(self._offers_by_handler.get(handler, ())))
+
+    def _signature(self, key: Key) -> _Signature:
+        offers, queue = self.offers_for(*key), (QUEUE, key[0])
+        return offers, queue if self._has_limits(queue) else None, None if offers else key
+
+    def pool_of(self, spec: JobSpec) -> Pool:
+        key = spec.queue, spec.handler
+        pool = self._pool_by_key.get(key)
+        if pool is None:
+            signature = self._signature(key)
+            pool = self._pools.get(signature) or Pool(signature)
+            self._pools[signature] = self._pool_by_key[key] = pool
+            pool.keys.append(key)
+        return pool
+
+    def regroup(self) -> Iterator[None]:
+        """Moves runs whose offers or queue limits have changed to their new pools, step by step."""
+        self.outdated = False
+        compact = self._garbage > self._count + GARBAGE_MIN
+        dissolved: list[Pool] = []
+        for key in list(self._pool_by_key):
+            pool = self._pool_by_key.get(key)
+            if pool is not None and (compact or pool.signature != self._signature(key)):
+                dissolved.append(self._pools.pop(pool.signature))
+                for member in pool.keys:
+                    del self._pool_by_key[member]
+            yield
+        dissolved.reverse()  # oldest first, so that namespaces join the rotation in order
+        while dissolved:
+            for ticket in self._empty(dissolved.pop()):
+                if ticket.place is READY:
+                    self._insert(ticket)
+                else:
+                    self._garbage -= 1
+                yield
+
+    def _empty(self, pool: Pool) -> Iterator[Ticket]:
+        yield from pool.unserved
+        for level in pool.levels.values():
+            level.turns.clear()
+            for offer in pool.offers:
+                offer.notified.pop(level, None)
+            while level.queues:
+                _, queue = level.queues.popitem()
+                queue.turn.queue_count -= 1
+                tickets, queue.tickets = queue.tickets, []
+                yield from tickets
+
+    # -- adding and removing runs ------------------------------------------------------------------
+
+    def push(self, ticket: Ticket) -> None:
+        ticket.place = READY
+        self._count += 1
+        counts = self._due_counts
+        counts[ticket.due_time_ms] = counts.get(ticket.due_time_ms, 0) + 1
+        self._insert(ticket)
+
+    def withdraw(self, ticket: Ticket) -> None:
+        """Removes a ready ticket, which must not be pushed again."""
+        self._uncount(ticket)
+        self._garbage += 1
+        if self._garbage > self._count + GARBAGE_MIN:
+            self.outdated = True
+
+    def pop(self, queue: ReadyQueue, due_by_ms: int) -> Ticket | None:
+        """Removes and returns the first ticket, if it is ready and due by the given time."""
+        tickets = queue.tickets
+        if not tickets or (first := tickets[0]).place is not READY or first.due_time_ms > due_by_ms:
+            return None
+        self._uncount(heappop(tickets))
+        return first
+
+    def _uncount(self, ticket: Ticket) -> None:
+        ticket.place = NOWHERE
+        self._count -= 1
+        counts, due_time_ms = self._due_counts, ticket.due_time_ms
+        if left := counts[due_time_ms] - 1:
+            counts[due_time_ms] = left
+        else:
+            del counts[due_time_ms]
+            if not counts:
+                self._widest = 0
+
+    def _insert(self, ticket: Ticket) -> None:
+        spec = ticket.spec
+        pool = self._pool_by_key.get((spec.queue, spec.handler)) or self.pool_of(spec)
+        level = pool.levels.get(spec.priority)
+        if level is None:
+            offers, limited_queue, _ = pool.signature
+            if not offers:
+                pool.unserved.append(ticket)
+                return
+            level = pool.levels[spec.priority] = _Level(spec.priority, limited_queue, list(offers))
+        queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
+        heappush(queue.tickets, ticket)
+        if queue.tickets[0] is ticket and level.turns and level.turns[0][1] is queue:
+            self._notify(level)
+
+    def _add_queue(self, level: _Level, namespace: str) -> ReadyQueue:
+        turn = self._turns.get((level.priority, namespace))
+        if turn is None:
+            turn = _Turn((NAMESPACE, namespace), next(self._numbers))
+            self._turns[level.priority, namespace] = turn
+        turn.queue_count += 1
+        self._widest = max(self._widest, turn.queue_count)
+        queue = level.queues[namespace] = ReadyQueue(level, turn, [])
+        heappush(level.turns, (turn.number, queue))
+        return queue
+
+    def _notify(self, level: _Level) -> None:
+        for offer in level.watchers:
+            offer.notified[level] = None
+            self.candidates[offer] = None
+        level.watchers.clear()
+
+    def reopen(self, scope: Scope, most: int) -> None:
+        """Stops skipping a queue, or the `most` most urgent ready queues of a namespace."""
+        for level in self._parked_levels.pop(scope, ()):
+            self._notify(level)
+        parked = self._parked_queues.get(scope, [])
+        for _ in range(min(most, len(parked))):
+            queue = heappop(parked)[2]
+            if queue.tickets:  # otherwise its pool was dissolved
+                heappush(queue.level.turns, (queue.turn.number, queue))
+                if queue.level.turns[0][1] is queue:
+                    self._notify(queue.level)
+        if not parked:
+            self._parked_queues.pop(scope, None)
+            self.closed.discard(scope)
+
+    # -- choosing ----------------------------------------------------------------------------------
+
+    def next_queue(self, offer: Offer) -> tuple[ReadyQueue, int] | None:
+        """Returns the ready queue whose turn it is, and the due time up to which it stays first.
+
+        The caller pops at most `allowance` tickets from it, and then calls `charge`.
         """
-        self.looks_left = PASSED_MAX
-        lines = (
-            line
-            for levels in self._levels.values()
-            for level in levels.values()
-            for line in level.lines.values()
-        )
-        return min((line.first()[0] for line in lines if self._has_ready(line)), default=None)
+        while offer.notified:
+            level, _ = offer.notified.popitem()
+            level.watchers.append(offer)
+            item_id = offer.item_ids[level] = next(self._numbers)
+            heappush(offer.heaps.setdefault(level.priority, []), (0, 0, 0, item_id, level))
+        best, best_rank, rival_rank = None, UNLIMITED, UNLIMITED
+        for priority, heap in offer.heaps.items():
+            if heap and (queue := self._first_of_priority(offer, priority)) is not None:
+                rank = heap[0][1] - priority * AGING_MS
+                if rank < best_rank:
+                    best, best_rank, rival_rank = queue, rank, best_rank
+                elif rank < rival_rank:
+                    rival_rank = rank
+        if best is None or self.skips_left <= 0:
+            return None
+        due_by_ms = rival_rank + best.level.priority * AGING_MS
+        for item in offer.heaps[best.level.priority][1:3]:
+            if item[0] == best.turn.number:  # the same namespace, in another pool
+                due_by_ms = min(due_by_ms, item[1])
+        return best, due_by_ms
 
-    def _has_ready(self, line: Line) -> bool:
-        """Drops what is not ready any more from the front of a line, while looks are left.
+    def allowance(self, queue: ReadyQueue, turn_runs: int) -> int:
+        """How many runs may be taken from a ready queue before its turn ends or a limit is hit."""
+        level, turn = queue.level, queue.turn
+        room = self._room(turn.namespace)
+        if level.limited_queue is not None:
+            room = min(room, self._room(level.limited_queue))
+        return min(room, max(1, self._turn_length(turn_runs) - turn.taken))
 
-        Returns:
-            Whether its first run is ready.
-        """
-        while line:
-            if self._is_ready(line.first()[1]):
-                return True
-            if not self.looks_left:
-                break
-            self.looks_left -= 1
-            line.pop()
-        return False
+    def charge(self, queue: ReadyQueue, count: int, turn_runs: int) -> None:
+        """Counts dispatched runs against their namespace's turn of at least `turn_runs` runs."""
+        turn = queue.turn
+        turn.taken += count
+        if turn.taken >= self._turn_length(turn_runs):
+            turn.number, turn.taken = next(self._numbers), 0
 
-    def _head(
-        self, key: Key, priority: int, level: _Level, is_shut: Callable[[str], bool]
-    ) -> tuple[int, int, str, Key, str] | None:
-        while level.turns:
-            turn, namespace = level.turns[0]
-            served = self._served[priority, namespace]
-            if turn < served:
-                heapq.heapreplace(level.turns, (served, namespace))
-                continue
-            line = level.lines[namespace]
-            if not self._has_ready(line):
-                if line:
-                    return None
-                heapq.heappop(level.turns)
-                del level.lines[namespace]
-            elif is_shut(namespace):
-                heapq.heappop(level.turns)
-                self._parked.setdefault(namespace, {})[key, priority] = None
+    def _turn_length(self, turn_runs: int) -> int:
+        return max(turn_runs, self._widest // CORRECTIONS_PER_RUN)
+
+    def _first_of_priority(self, offer: Offer, priority: int) -> ReadyQueue | None:
+        heap = offer.heaps[priority]
+        while heap and self.skips_left > 0:
+            turn, _, number, item_id, level = heap[0]
+            if offer.item_ids.get(level) != item_id:
+                heappop(heap)
+            elif (queue := self._first_of_level(level)) is not None:
+                first = queue.tickets[0]
+                if number != first.number or turn != queue.turn.number:
+                    item = queue.turn.number, first.due_time_ms, first.number, item_id, level
+                    heapreplace(heap, item)
+                if heap[0][3] == item_id:
+                    return queue
+            elif self.skips_left > 0:
+                heappop(heap)
+                del offer.item_ids[level]
+            self.skips_left -= 1
+        return None
+
+    def _first_of_level(self, level: _Level) -> ReadyQueue | None:
+        turns = level.turns
+        if turns and (scope := level.limited_queue) is not None and not self._room(scope):
+            self._parked_levels.setdefault(scope, {})[level] = None
+            self.closed.add(scope)
+            return None
+        while turns and self.skips_left > 0:
+            number, queue = turns[0]
+            tickets, turn = queue.tickets, queue.turn
+            if not tickets:
+                heappop(turns)
+                del level.queues[turn.namespace[1]]
+                turn.queue_count -= 1
+            elif number != turn.number:
+                heapreplace(turns, (turn.number, queue))
+            elif tickets[0].place is not READY:
+                heappop(tickets)
+                self._garbage -= 1
+            elif self._room(turn.namespace):
+                return queue
             else:
-                due_time_ms, run = line.first()
-                return turn, due_time_ms, run, key, namespace
+                heappop(turns)
+                parked = self._parked_queues.setdefault(turn.namespace, [])
+                heappush(parked, (tickets[0].rank(), next(self._numbers), queue))
+                self.closed.add(turn.namespace)
+            self.skips_left -= 1
         return None

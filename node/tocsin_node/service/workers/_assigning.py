@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import JobSpec, Origin, Stage
-from tocsin_node.core.store.herd import Herd
-from tocsin_node.leader.dispatch.dispatcher import Assigned
+from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.service import _convert
 
 
@@ -63,34 +62,21 @@ def _put_items(frame: worker_pb2.Assignments, group: _Group) -> None:
 
 def _groups(runs: Sequence[Assigned]) -> Iterable[_Group]:
     groups: dict[tuple[object, ...], _Group] = {}
-    # Of the group of the run before, as most are like that one.
-    names: list[str] = []
-    job_uids: list[int] = []
-    payloads: list[bytes] = []
-    herd: Herd | None = None
-    origin: Origin | None = None
-    stage: Stage | None = None
-    asked: tuple[object, ...] = ()  # by the definition
     for run, spec, payload in runs:
-        if run.stage is not stage or run.herd is not herd or herd is None:
-            herd = run.herd  # all of whose definitions ask for the same
-            asks = (
-                spec.handler,
-                spec.queue,
-                spec.content_type,
-                spec.retry.max_attempts,
-                spec.attempt_timeout_ms,
-            )
-            if run.origin is not origin or run.stage is not stage or asks != asked:
-                origin, stage, asked = run.origin, run.stage, asks
-                alike = asks + _said_of(origin, stage)
-                group = groups.get(alike)
-                if group is None:
-                    group = groups[alike] = _Group(_common(spec, origin, stage), [], [], [])
-                _, names, job_uids, payloads = group
-        names.append(run.name)
-        job_uids.append(run.uid)
-        payloads.append(payload)
+        alike = (
+            spec.handler,
+            spec.queue,
+            spec.content_type,
+            spec.retry.max_attempts,
+            spec.attempt_timeout_ms,
+            _said_of(run.origin, run.stage),
+        )
+        group = groups.get(alike)
+        if group is None:
+            group = groups[alike] = _Group(_common(spec, run.origin, run.stage), [], [], [])
+        group.runs.append(run.name)
+        group.job_uids.append(run.uid)
+        group.payloads.append(payload)
     return groups.values()
 
 

@@ -12,7 +12,8 @@ import asyncio
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, Violations, duration_ms
 from tocsin_node.clock import Clock
-from tocsin_node.leader.dispatch.dispatcher import Dispatcher, Session, WorkerInfo
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
 ANSWER_WITHIN_S = 2.0  # below the time that clients give one try
 RETURN_WITHIN_MS = 5_000  # in which workers find a new leader; until then none is called unknown
@@ -57,21 +58,21 @@ async def drained(
     answered: dict[str, WorkerInfo | None] = {}  # by instance id
     told: set[Session] = set()
     changed = asyncio.Event()
-    dispatcher.session_watchers.add(changed)
+    dispatcher.sessions.watchers.add(changed)
     try:
         async with asyncio.timeout(ANSWER_WITHIN_S):
             while True:
                 changed.clear()
-                for session in dispatcher.sessions_of(worker_id):
+                for session in dispatcher.sessions.of_worker(worker_id):
                     if instance_id not in ("", session.instance_id):
                         continue
                     if _drains_by(session, deadline_ms):
-                        answered[session.instance_id] = dispatcher.info(session)
+                        answered[session.instance_id] = dispatcher.sessions.info(session)
                         continue
                     answered.setdefault(session.instance_id, None)
                     if session not in told:
                         told.add(session)
-                        dispatcher.ask_to_drain(session, reason, deadline_ms)
+                        dispatcher.sessions.ask_to_drain(session, reason, deadline_ms)
                 if all(answered.values()):
                     break
                 await changed.wait()
@@ -82,7 +83,7 @@ async def drained(
             "disconnected; it is safe to retry",
         ) from None
     finally:
-        dispatcher.session_watchers.discard(changed)
+        dispatcher.sessions.watchers.discard(changed)
     if not answered:
         if clock.elapsed_ms() - dispatcher.begun_ms < RETURN_WITHIN_MS:
             raise RequestError(

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import Violations
-from tocsin_node.leader.dispatch.dispatcher import Outlet, Session
+from tocsin_node.leader.dispatch.sessions import Session, WorkerStream
 from tocsin_node.service.workers._reports import (
     RUN_NAME_LENGTH_MAX,
 )
@@ -19,7 +19,7 @@ HELD_MAX = 10_000  # leases in one frame; a worker asks for no more than it may 
 LABELS_MAX = 32
 
 
-def session_of(hello: worker_pb2.Hello, *, outlet: Outlet, now_ms: int) -> Session:
+def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) -> Session:
     """The session that a Hello opens.
 
     Raises:
@@ -58,7 +58,7 @@ def session_of(hello: worker_pb2.Hello, *, outlet: Outlet, now_ms: int) -> Sessi
         slots=hello.slots,
         sdk=hello.sdk,
         labels=dict(hello.labels),
-        outlet=outlet,
+        stream=stream,
         last_heartbeat_time_ms=now_ms,
     )
 

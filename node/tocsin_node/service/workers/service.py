@@ -7,7 +7,8 @@ from collections.abc import AsyncIterable
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.leader.dispatch.dispatcher import Dispatcher, WorkerInfo
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.leader.leases import Leases
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
@@ -66,9 +67,11 @@ class WorkerService:
         position = decode_token(request.page_token, *parameters)
         name, _, instance = ("" if position is None else position[1]).partition(_BETWEEN)
         after = (name, instance)
-        workers = [_proto_worker(each) for each in self.dispatcher.workers(after, size + 1)]
+        workers = [
+            _proto_worker(each) for each in self.dispatcher.sessions.workers(after, size + 1)
+        ]
         if request.with_lost:
-            for worker_id, instance_id, busy in self.dispatcher.lost():
+            for worker_id, instance_id, busy in self.dispatcher.sessions.lost():
                 if (worker_id, instance_id) > after:
                     workers.append(
                         worker_pb2.Worker(

@@ -26,7 +26,7 @@ from tocsin_node.admission import RequestError, refuse_field
 from tocsin_node.core.command import Release
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
-from tocsin_node.leader.dispatch.dispatcher import Assigned, Session
+from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._assigning import put_assignments
@@ -80,7 +80,7 @@ class _Heard(NamedTuple):
 
 
 class SessionStream:
-    """One stream of a worker process, from Hello to its end; the outlet of its session."""
+    """One stream of a worker process, from Hello to its end."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class SessionStream:
             if self._cut_off is not None:
                 self._cut_off.cancel()
             if self._session is not None:
-                self._service.dispatcher.detach(self._session)
+                self._service.dispatcher.sessions.detach(self._session)
             for task in (*tasks, *self._report_tasks):
                 task.cancel()
             await asyncio.gather(*tasks, *self._report_tasks, return_exceptions=True)
@@ -167,8 +167,8 @@ class SessionStream:
                 frame, size_bytes = self._next_frame()
                 await self._context.write(frame)
                 self._backlog_bytes -= size_bytes
-                if size_bytes:
-                    self._service.dispatcher.has_room_again()
+                if size_bytes and self._session is not None:
+                    self._service.dispatcher.sessions.reconsider(self._session)
             if self._ended:
                 return
             self._wake.clear()
@@ -251,9 +251,9 @@ class SessionStream:
         self._service.leases.heard(self._session.instance_id)
         if self._session.quiet:
             self._session.quiet = False
-            self._service.dispatcher.has_room_again()
+            self._service.dispatcher.sessions.reconsider(self._session)
 
-    # -- the outlet of the session -----------------------------------------------------------------
+    # -- WorkerStream ------------------------------------------------------------------------------
 
     def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
         frame = _Frame()
@@ -314,7 +314,7 @@ class SessionStream:
         if frame.WhichOneof("msg") != "hello":
             raise refuse_field("msg", frame.WhichOneof("msg"), "hello as the first frame")
         service, hello = self._service, frame.hello
-        session = session_of(hello, outlet=self, now_ms=service.replica.clock.now_ms())
+        session = session_of(hello, stream=self, now_ms=service.replica.clock.now_ms())
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # What it holds is of the cluster as it was before a restore: all of it is over.
             log.warning(
@@ -333,7 +333,7 @@ class SessionStream:
         self._reads_groups = hello.reads_groups
         self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
         self._session = session
-        service.dispatcher.attach(session)
+        service.dispatcher.sessions.attach(session)
 
     def _disown(self, hello: worker_pb2.Hello) -> None:
         """Ends the leases of this worker process that it does not name: it has never heard of them.
@@ -342,7 +342,7 @@ class SessionStream:
         to expire would cost time, and an attempt that was never made.
         """
         named = {(lease.run, lease.fencing_token) for lease in hello.held}
-        held = self._service.dispatcher.held_by(hello.instance_id)
+        held = self._service.dispatcher.holders.held_by(hello.instance_id)
         unknown = [
             Release(run, token, "the worker reconnected without this lease")
             for run, token in held.items()
@@ -396,7 +396,7 @@ class SessionStream:
             _check_checkpoints(frame.checkpoints)
             self._checkpoints.take(frame.checkpoints)
         elif kind == "drain":
-            self._service.dispatcher.drain(session, said_deadline_ms(frame.drain))
+            self._service.dispatcher.sessions.drain(session, said_deadline_ms(frame.drain))
         else:
             allowed = "credit, heartbeat, completions, checkpoints or drain after hello"
             raise refuse_field("msg", kind, allowed)
@@ -404,7 +404,7 @@ class SessionStream:
     def _take_credit(self, session: Session, credit: worker_pb2.Credit) -> None:
         if not 0 <= credit.slots <= SLOTS_MAX:
             raise refuse_field("credit.slots", credit.slots, f"0 to {SLOTS_MAX}")
-        self._service.dispatcher.credit(
+        self._service.dispatcher.sessions.credit(
             session, slots=credit.slots, seen_assign_seq=credit.seen_assign_seq
         )
 

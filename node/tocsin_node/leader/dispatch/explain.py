@@ -1,0 +1,57 @@
+"""Explains to a user why a run is waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from tocsin_node.core.model import JobSpec, Run, RunState
+from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules import limits
+from tocsin_node.core.store.access import missing_grant
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.sessions import Session
+
+
+def from_state(state: State, run: Run, now_ms: int) -> str:
+    """The reason that any node can give for a waiting run; "" if only the leader knows."""
+    if state.jobs[run.job].deleted:
+        return "its job was deleted, and it is about to be cancelled"
+    if run.ready_time_ms > now_ms:
+        if run.state is RunState.RETRY_WAIT:
+            most = state.template_of(run).retry.max_attempts
+            attempt = f"attempt {run.attempt_count + 1} of {most}"
+            return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
+        return f"due at {_utc(run.ready_time_ms)}"
+    if state.access.withholds(queue := state.queue_of(run), run.job):
+        return missing_grant(queue, run.job)
+    other = rules.excluded_by(state, run)
+    if other is not None:
+        return f"waits for run {other} of the same job to end"
+    if rules.past_deadline(state, run, now_ms=now_ms):
+        return "its start deadline has passed"
+    return limits.explain(state, run, now_ms=now_ms)
+
+
+def from_workers(spec: JobSpec, offering: Sequence[Session], *, blocked: bool) -> str:
+    """The reason for a run that the state would admit, given the sessions that serve it."""
+    if not offering:
+        return f"no worker offers handler {spec.handler!r} on queue {spec.queue!r}"
+    taking = [session for session in offering if not session.draining]
+    if not taking:
+        return (
+            f"all workers that offer handler {spec.handler!r} on queue {spec.queue!r} are draining"
+        )
+    if all(session.quiet for session in taking):
+        return f"no worker that offers handler {spec.handler!r} has sent a recent heartbeat"
+    if not any(session.has_room() for session in taking):
+        slots = sum(session.slots for session in taking)
+        return f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"
+    if blocked:
+        return "waits for another run that is being assigned to a worker"
+    return "is being assigned to a worker"
+
+
+def _utc(time_ms: int) -> str:
+    at = datetime.fromtimestamp(time_ms // 1_000, UTC)
+    return f"{at:%Y-%m-%dT%H:%M:%S}.{time_ms % 1_000:03}Z"

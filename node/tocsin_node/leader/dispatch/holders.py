@@ -1,0 +1,77 @@
+"""Indexes the state's leases by the worker process that holds them, on the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from tocsin_node.core.model import JobSpec
+from tocsin_node.replica import Replica
+
+
+class Holders:
+    """The holder of each leased run.
+
+    Attributes:
+        progress: of leased runs, from 0 to 1, as their workers last reported it.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.progress: dict[str, float] = {}
+        # By instance id and run. The definition is kept because an ended run may be gone at once.
+        self._held: dict[str, dict[str, JobSpec]] = {}
+        self._holder_of: dict[str, str] = {}  # instance id by run
+        self._cancelled: dict[str, int] = {}  # token by run, of cancellations that were sent
+
+    def clear(self) -> None:
+        for table in (self.progress, self._held, self._holder_of, self._cancelled):
+            table.clear()
+
+    def count(self, instance_id: str) -> int:
+        return len(self._held.get(instance_id, ()))
+
+    def held_by(self, instance_id: str) -> dict[str, int]:
+        """The fencing tokens of a worker process, by run."""
+        tokens = self._replica.state.leases
+        return {run: tokens[run] for run in self._held.get(instance_id, ()) if run in tokens}
+
+    def processes(self) -> Iterator[tuple[str, str, int]]:
+        """Yields the worker id, instance id and number of leases of each holder."""
+        for instance_id, held in self._held.items():
+            run = self._replica.state.runs.get(next(iter(held)))
+            if run is not None and run.lease is not None:
+                yield run.lease.worker_id, instance_id, len(held)
+
+    def add(self, instance_id: str, names: Sequence[str], specs: Iterable[JobSpec]) -> None:
+        holder_of = self._holder_of
+        if not holder_of.keys().isdisjoint(names):
+            self.remove([name for name in names if holder_of.get(name) != instance_id])
+        holder_of.update(dict.fromkeys(names, instance_id))
+        self._held.setdefault(instance_id, {}).update(zip(names, specs, strict=True))
+
+    def remove(self, names: Sequence[str]) -> dict[str, dict[str, JobSpec]]:
+        """Forgets those of the runs that were held, and returns them by instance id."""
+        ended: dict[str, dict[str, JobSpec]] = {}
+        for name in filter(self._holder_of.__contains__, names):
+            instance_id = self._holder_of.pop(name)
+            if instance_id not in ended:
+                ended[instance_id] = {}
+            ended[instance_id][name] = self._held[instance_id].pop(name)
+        for instance_id in ended:
+            if not self._held[instance_id]:
+                del self._held[instance_id]
+        for table in (self.progress, self._cancelled):
+            for name in filter(table.__contains__, names) if table else ():
+                del table[name]
+        return ended
+
+    def forward_cancel(
+        self, name: str, send: Callable[[str, int, int, str], None], *, again: bool = False
+    ) -> None:
+        """Sends a run's pending cancellation, if any. Sends it once per lease unless `again`."""
+        run = self._replica.state.runs.get(name)
+        if run is None or run.lease is None or not run.cancel_requested:
+            return
+        if again or self._cancelled.get(name) != run.lease.token:
+            self._cancelled[name] = run.lease.token
+            send(name, run.lease.attempt, run.lease.token, run.reason)

@@ -1,0 +1,397 @@
+"""Tracks whether each waiting run is ready, delayed or blocked, and picks the runs to grant.
+
+Everything here derives from the replicated state and lasts for one term.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush, heapreplace
+from sys import intern
+
+from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
+from tocsin_node.core.rules import lease as rules
+from tocsin_node.leader.dispatch.capacity import JOB, Capacity, key_scope
+from tocsin_node.leader.dispatch.ready import (
+    BLOCKED,
+    DELAYED,
+    GRANTING,
+    NAMESPACE,
+    NOWHERE,
+    QUEUE,
+    READY,
+    SKIPS_MAX,
+    Offer,
+    Place,
+    Pool,
+    ReadyOrder,
+    ReadyQueue,
+    Ticket,
+)
+from tocsin_node.leader.dispatch.sessions import Session, Sessions
+from tocsin_node.leader.loop import SLEEP_MS_MAX
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
+
+BATCH_MAX = 250  # grants in one proposal; applying them is one step of every node's event loop
+SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, and at least one
+# With this many ready runs there is enough for every worker, and longer turns save frames.
+BACKLOG_MIN = 1_000
+BACKLOG_SESSION_SHARE = 2
+BACKLOG_TURN_RUNS = 20  # of one namespace
+
+
+@dataclass(slots=True, eq=False)
+class Batch:
+    """The runs of one proposal that are granted to one session."""
+
+    session: Session
+    tickets: list[Ticket] = field(default_factory=list)
+    reserved: dict[Scope, int] = field(default_factory=dict)
+    size_bytes: int = 0  # of payloads and checkpoints
+
+
+class Placement:
+    """The waiting runs of one term."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.capacity = Capacity(replica)
+        self.ready = ReadyOrder(self.capacity.room, self.capacity.has_limits)
+        self._tickets: dict[str, Ticket] = {}  # by run
+        self._numbers = itertools.count(1)
+        self._delayed: list[tuple[int, Ticket]] = []  # heap by time
+        # Heaps by rank. One per pool, so that a run without a free worker holds up no other.
+        self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
+        self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
+        self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
+        self._interrupted: set[Offer] = set()  # their last search ran out of skips or time
+        self._regrouping = False
+
+    def place_of(self, run: str) -> Place:
+        ticket = self._tickets.get(run)
+        return NOWHERE if ticket is None else ticket.place
+
+    def specs_of(self, names: Iterable[str]) -> list[JobSpec]:
+        """The definitions of runs. A ticket has it at hand if this leader has just granted it."""
+        state, find = self._replica.state, self._tickets.get
+        return [
+            ticket.spec if (ticket := find(name)) else state.template_of(state.runs[name])
+            for name in names
+        ]
+
+    def has_work(self) -> bool:
+        """Whether `update` or `pick` can make progress without a further event."""
+        return bool(self._freed or self._reopening or self.ready.candidates or self.ready.outdated)
+
+    def next_time_ms(self) -> int | None:
+        """When a delayed run is due or a rate limit admits a run."""
+        times = self._delayed[0][0] if self._delayed else None, self.capacity.next_refill_ms()
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
+
+    # -- following the state -----------------------------------------------------------------------
+
+    def place(self, runs: Iterable[Run], *, not_before_ms: int = 0) -> None:
+        """Gives each waiting run a new ticket, unless its grant is in flight."""
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        tickets, blocker, push = self._tickets, self.capacity.blocker, self.ready.push
+        for run in runs:
+            name, job, origin = run.name, run.job, run.origin
+            if (old := tickets.get(name)) is not None:
+                if old.place is GRANTING:
+                    continue
+                self._withdraw(old)
+            spec, payload = state.template_and_payload(job, run.version)
+            if origin.payload is not None:
+                payload = origin.payload
+            number, namespace = next(self._numbers), intern(job.partition("/")[0])
+            ticket = Ticket(origin.due_time_ms, number, name, job, namespace, spec, payload)
+            tickets[name] = ticket
+            if not_before_ms or run.stage.ready_time_ms > now_ms:
+                self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
+            elif spec.start_deadline_ms is not None and rules.past_deadline(
+                state, run, now_ms=now_ms
+            ):
+                # It is about to be cancelled, unless it comes to cover a later occurrence.
+                self._delay(ticket, now_ms + SLEEP_MS_MAX)
+            elif (scope := blocker(ticket, run)) is not None:
+                self._block(ticket, scope)
+            else:
+                push(ticket)
+
+    def remove(self, names: Iterable[str]) -> None:
+        """Forgets runs that no longer wait. One with a grant in flight stays until `settle`."""
+        for ticket in filter(None, map(self._tickets.get, names)):
+            if ticket.place is not GRANTING:
+                self._withdraw(self._tickets.pop(ticket.run))
+
+    def _withdraw(self, ticket: Ticket) -> None:
+        if ticket.place is READY:
+            self.ready.withdraw(ticket)
+        ticket.place, ticket.payload = NOWHERE, b""
+        self._free(ticket.job, ticket.spec)  # runs behind it may take its place
+
+    def _delay(self, ticket: Ticket, until_ms: int) -> None:
+        ticket.place = DELAYED
+        heappush(self._delayed, (until_ms, ticket))
+
+    def _block(self, ticket: Ticket, scope: Scope) -> None:
+        ticket.place = BLOCKED
+        heap = self._blocked.setdefault(scope, {}).setdefault(self.ready.pool_of(ticket.spec), [])
+        heappush(heap, (ticket.rank(), ticket))
+
+    def leases_ended(self, ended: Iterable[tuple[str, JobSpec]]) -> None:
+        """Rechecks the limits that runs, given with their definitions, counted against."""
+        closed = self.ready.closed
+        for name, spec in ended if closed or self._blocked else ():
+            self._free(name.rpartition("/")[0], spec)
+            if closed:
+                self._recheck(((QUEUE, spec.queue), (NAMESPACE, namespace_of(name))))
+
+    def limits_changed(self, changes: Changes) -> None:
+        """Rechecks the queues, namespaces, jobs and keys whose settings an entry changed."""
+        if changes.gates:
+            self._recheck(changes.gates)
+            self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
+            self.recheck_all()  # a queue may have been granted to a namespace
+        for name in changes.edited if self._blocked else ():
+            if (job := changes.state.jobs.get(name)) is not None:
+                self._free(name, job.template)
+
+    def recheck_all(self) -> None:
+        self._freed.update(dict.fromkeys(self._blocked))
+
+    def _free(self, job: str, spec: JobSpec) -> None:
+        if (JOB, job) in self._blocked:
+            self._freed[JOB, job] = None
+        if spec.concurrency_key:
+            self._recheck((key_scope(namespace_of(job), spec),))
+
+    def _recheck(self, scopes: Iterable[Scope]) -> None:
+        for scope in scopes:
+            if scope in self._blocked:
+                self._freed[scope] = None
+            elif scope in self.ready.closed:
+                self._reopening.setdefault(scope, 0)
+
+    def update(self) -> Iterator[None]:
+        """Moves the runs that time, new workers or freed limits have made ready, step by step."""
+        if self.ready.outdated:
+            self._regrouping = True
+            yield from self.ready.regroup()
+            self._regrouping = False
+            yield from self._regroup_blocked()
+        now_ms = self._replica.clock.now_ms()
+        while self._delayed and self._delayed[0][0] <= now_ms:
+            _, ticket = heappop(self._delayed)
+            if ticket.place is DELAYED:
+                self.place((self._replica.state.runs[ticket.run],))
+            yield
+        freed, self._freed = self._freed, {}
+        for scope in freed:
+            yield from self._unblock(scope)
+        self._recheck(self.capacity.refilled(now_ms))
+        for scope in list(self._reopening):
+            self._reopen(scope)
+            yield
+
+    def _regroup_blocked(self) -> Iterator[None]:
+        for scope in list(self._blocked):
+            for _, ticket in itertools.chain.from_iterable(self._blocked.pop(scope).values()):
+                if ticket.place is BLOCKED:
+                    self._block(ticket, scope)
+                yield
+            self._freed[scope] = None
+
+    def _unblock(self, scope: Scope) -> Iterator[None]:
+        """Makes as many runs of each pool ready as a job or key has room for."""
+        heaps = self._blocked.get(scope, {})
+        for pool, heap in list(heaps.items()):
+            admitted = 0
+            yield
+            while heap:
+                _, ticket = heap[0]
+                if ticket.place is not BLOCKED:
+                    heappop(heap)
+                    yield
+                    continue
+                run = self._replica.state.runs[ticket.run]
+                blocker = self.capacity.blocker(ticket, run)
+                if blocker == scope or (admitted and admitted >= self._room(ticket, run, scope)):
+                    break
+                heappop(heap)
+                if blocker is None:
+                    self.ready.push(ticket)
+                    admitted += 1
+                else:
+                    self._block(ticket, blocker)
+                yield
+            if not heap:
+                del heaps[pool]
+        if not heaps:
+            self._blocked.pop(scope, None)
+
+    def _room(self, ticket: Ticket, run: Run, scope: Scope) -> int:
+        exclusive = scope[0] is JOB and ticket.spec.overlap is not Overlap.ALLOW
+        return 1 if exclusive else self.capacity.room_for(run, scope)
+
+    def _reopen(self, scope: Scope) -> None:
+        """Reopens no more ready queues than a scope has room for: the rest would be parked again.
+
+        Their workers may be busy, so the number doubles in each pass that leaves room unused.
+        """
+        before = self._reopening.pop(scope)
+        if room := self.capacity.room(scope):
+            count = min(max(room, 2 * before), BATCH_MAX)
+            self.ready.reopen(scope, count)
+            if scope in self.ready.closed:
+                self._reopening[scope] = count
+
+    # -- picking -----------------------------------------------------------------------------------
+
+    def pick(self, sessions: Sessions) -> list[Batch]:
+        """Chooses runs for one proposal. Sessions take turns, the least loaded first."""
+        ready, batches = self.ready, dict[Session, Batch]()
+        last, self._interrupted = self._interrupted, set()
+        turns = []
+        for offer in list(ready.candidates):
+            if (found := sessions.least_loaded(offer)) is None:
+                del ready.candidates[offer]
+            else:
+                turns.append((offer in last, found, offer))
+        heapify(turns)
+        backlog = len(ready) >= BACKLOG_MIN
+        share = BACKLOG_SESSION_SHARE if backlog else SESSION_SHARE
+        turn_runs = BACKLOG_TURN_RUNS if backlog else 1
+        time_slice, left = TimeSlice(self._replica.clock), BATCH_MAX
+        while turns and left:
+            _, (_, _, session), offer = turns[0]
+            batch = batches.get(session) or Batch(session)
+            most = min(left, 1 + session.free() // share)
+            if taken := self._fill(batch, offer, most, turn_runs, time_slice):
+                left -= taken
+                batches[session] = batch
+                sessions.end_turn(session)
+            if taken and (found := sessions.least_loaded(offer)) is not None:
+                heapreplace(turns, (False, found, offer))
+            elif taken or ready.skips_left > 0:
+                del ready.candidates[heappop(turns)[2]]
+            else:
+                self._interrupted.add(heappop(turns)[2])
+            if time_slice.expired():
+                break
+        return list(batches.values())
+
+    def _fill(
+        self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
+    ) -> int:
+        """Adds up to `most` of the first runs that an offer serves, and returns their number."""
+        ready, taken = self.ready, 0
+        ready.skips_left = SKIPS_MAX
+        while taken < most and batch.session.free_bytes() > 0:
+            if (found := ready.next_queue(offer)) is None:
+                break
+            queue, due_by_ms = found
+            allowed = min(most - taken, ready.allowance(queue, turn_runs))
+            if count := self._take(batch, queue, due_by_ms, allowed):
+                ready.charge(queue, count, turn_runs)
+                taken += count
+            if time_slice.expired():
+                ready.skips_left = 0
+                break
+        return taken
+
+    def _take(self, batch: Batch, queue: ReadyQueue, due_by_ms: int, most: int) -> int:
+        runs, capacity, pop = self._replica.state.runs, self.capacity, self.ready.pop
+        count, size_bytes, free_bytes = 0, 0, batch.session.free_bytes()
+        while count < most and size_bytes < free_bytes and (ticket := pop(queue, due_by_ms)):
+            run = runs[ticket.run]
+            if (scope := capacity.blocker(ticket, run)) is not None:
+                self._free(ticket.job, ticket.spec)  # it may have been admitted by its other scope
+                self._block(ticket, scope)
+                break
+            ticket.place = GRANTING
+            capacity.reserve_run(ticket, batch.reserved)
+            batch.tickets.append(ticket)
+            size_bytes += len(ticket.payload) + len(run.stage.checkpoint)
+            count += 1
+        if count:
+            scopes = queue.level.limited_queue, queue.turn.namespace
+            self._reserve(batch, scopes, count, size_bytes)
+        return count
+
+    def _reserve(
+        self, batch: Batch, scopes: Iterable[Scope | None], count: int, size_bytes: int
+    ) -> None:
+        for scope in scopes:
+            if scope is not None and self.capacity.has_limits(scope):
+                self.capacity.reserve(scope, count, batch.reserved)
+        batch.size_bytes += size_bytes
+        batch.session.granting += count
+        batch.session.granting_bytes += size_bytes
+
+    def pick_ahead(
+        self, sessions: Sessions, expected: Iterable[tuple[str, str, bytes | None]]
+    ) -> list[Batch]:
+        """Chooses sessions for runs that are about to be created, never passing a ready run.
+
+        Args:
+            expected: the job, name and own payload of each run.
+        """
+        if self.ready.outdated or self._regrouping:
+            return []
+        state, batches = self._replica.state, dict[Session, Batch]()
+        self.ready.skips_left = SKIPS_MAX
+        time_slice = TimeSlice(self._replica.clock)
+        for name, run, own_payload in expected:
+            job = state.jobs.get(name)
+            if job is None or run in state.runs or not self._can_start_at_once(job):
+                continue
+            spec, namespace = job.template, namespace_of(name)
+            scopes = (QUEUE, spec.queue), (NAMESPACE, namespace)
+            if not (self.ready.closed.isdisjoint(scopes) and all(map(self.capacity.room, scopes))):
+                continue
+            if (session := self._idle_session(sessions, spec)) is not None:
+                batch = batches.setdefault(session, Batch(session))
+                payload = job.payload if own_payload is None else own_payload
+                ticket = Ticket(0, 0, run, name, namespace, spec, payload, GRANTING)
+                self._tickets[run] = ticket
+                batch.tickets.append(ticket)
+                self.capacity.reserve_run(ticket, batch.reserved)
+                self._reserve(batch, scopes, 1, len(payload))
+                sessions.end_turn(session)
+            if time_slice.expired():
+                break
+        return list(batches.values())
+
+    def _can_start_at_once(self, job: Job) -> bool:
+        spec = job.template
+        if spec.concurrency_key or spec.max_concurrent_runs or spec.start_deadline_ms is not None:
+            return False
+        return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
+
+    def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
+        """The least loaded session with room that serves a definition, if no run waits for it."""
+        ready = self.ready
+        offers = ready.pool_of(spec).offers
+        free = [(found, offer) for offer in offers if (found := sessions.least_loaded(offer))]
+        if not free:
+            return None
+        (_, _, session), offer = min(free)
+        return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
+
+    def settle(self, batch: Batch) -> None:
+        """Ends the reservations of a batch after its proposal, and places runs that still wait."""
+        batch.session.granting -= len(batch.tickets)
+        batch.session.granting_bytes -= batch.size_bytes
+        self.capacity.release(batch.tickets, batch.reserved)
+        self._recheck(batch.reserved)
+        if self._blocked:
+            self._recheck([(JOB, ticket.job) for ticket in batch.tickets])
+        state = self._replica.state
+        for ticket in batch.tickets:
+            del self._tickets[ticket.run]
+            if ticket.run not in state.leases and ticket.run in state.waiting:
+                self.place((state.runs[ticket.run],))

@@ -1,0 +1,328 @@
+"""The workers connected to the leader: their credit, their load, draining, and outgoing frames.
+
+Credit is absolute: the slots that are free after the assignments the worker has seen. Later
+assignments and grants in flight are subtracted here, so credit frames may repeat or arrive late.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from typing import Protocol
+
+from tocsin_node.core.model import JobSpec, Run
+from tocsin_node.leader.dispatch.holders import Holders
+from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
+from tocsin_node.leader.leases import Leases
+
+ASKED_MAX = 1_000  # worker processes that were asked to drain and did not answer
+FRAME_BYTES_MAX = 1024 * 1024  # payloads in one frame of assignments
+BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # payloads on their way to one worker; it gets no more above
+# Offers are kept after their last worker leaves, so that a reconnect does not regroup ready runs.
+UNUSED_OFFERS_MAX = 64
+
+Assigned = tuple[Run, JobSpec, bytes]  # definition without its payload, and what it is given
+
+
+class WorkerStream(Protocol):
+    """Where a session's frames go; nothing here waits for them to arrive."""
+
+    def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
+        """Sends runs with the leases that they hold."""
+
+    def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
+        """Asks for the end of an attempt."""
+
+    def drain(self, reason: str, deadline_ms: int | None) -> None:
+        """Asks the worker to take nothing more, to finish, perhaps within a time, and to leave."""
+
+    def backlog_bytes(self) -> int:
+        """Payload bytes that wait to be sent."""
+
+    def redirect(self) -> None:
+        """Sends the worker to the next leader, and ends."""
+
+    def replaced(self) -> None:
+        """Ends, because the worker process has a newer stream."""
+
+
+@dataclass(slots=True, eq=False)
+class Session:
+    """One stream of one worker process."""
+
+    worker_id: str
+    instance_id: str
+    queues: tuple[str, ...]
+    handlers: tuple[str, ...]
+    slots: int
+    sdk: str
+    labels: Mapping[str, str]
+    stream: WorkerStream
+    last_heartbeat_time_ms: int = 0
+    draining: bool = False
+    drain_deadline_ms: int | None = None  # as the worker said it; None: it finishes all that it has
+    quiet: bool = False  # not heard of for longer than it may be: it may be frozen
+    credit: int = 0  # nothing is assigned before the worker has said how much room it has
+    granting: int = 0
+    granting_bytes: int = 0
+    seq: int = 0  # of the newest Assignments
+    unseen: deque[tuple[int, int, int]] = field(default_factory=deque)  # (seq, items, token)
+    unseen_items: int = 0
+    turn: int = 0  # when it was last given something
+    offer: Offer | None = None  # None unless attached
+
+    def free(self) -> int:
+        if self.draining or self.quiet:
+            return 0
+        return self.credit - self.unseen_items - self.granting
+
+    def free_bytes(self) -> int:
+        return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
+
+    def has_room(self) -> bool:
+        return self.free() > 0 and self.free_bytes() > 0
+
+    def send(self, runs: list[Assigned], total_bytes: int) -> None:
+        """Sends granted runs, in several frames if their payloads need it."""
+        for frame in _frames(runs) if total_bytes > FRAME_BYTES_MAX else (runs,):
+            self.seq += 1
+            self.unseen.append((self.seq, len(frame), frame[0][0].last_token))
+            self.unseen_items += len(frame)
+            self.stream.assign(self.seq, frame)
+
+
+@dataclass(frozen=True)
+class WorkerInfo:
+    """A worker that has a session here."""
+
+    worker_id: str
+    instance_id: str
+    queues: tuple[str, ...]
+    handlers: tuple[str, ...]
+    slots: int
+    busy: int  # leases it holds
+    last_heartbeat_time_ms: int  # UTC milliseconds
+    draining: bool
+    sdk: str
+    labels: Mapping[str, str]
+
+
+Ranked = tuple[float, int, Session]  # load, turn, session
+
+
+@dataclass(slots=True)
+class _Fleet:
+    """The sessions that share an offer."""
+
+    ranks: dict[Session, Ranked | None] = field(default_factory=dict)  # None: it has no room
+    heap: list[Ranked] = field(default_factory=list)  # items that differ from `ranks` are outdated
+    changed: set[Session] = field(default_factory=set)  # to be ranked again
+
+
+class Sessions:
+    """The sessions of the current term.
+
+    Args:
+        wake: called when a session may have gained room.
+
+    Attributes:
+        watchers: set when a session starts, ends or begins to drain.
+    """
+
+    def __init__(
+        self, ready: ReadyOrder, holders: Holders, leases: Leases, wake: Callable[[], None]
+    ) -> None:
+        self._ready = ready
+        self._holders = holders
+        self._leases = leases
+        self._wake = wake
+        self.watchers: set[asyncio.Event] = set()
+        self._sessions: dict[str, Session] = {}  # by instance id
+        self._offers: dict[tuple[frozenset[str], frozenset[str]], Offer] = {}
+        self._fleets: dict[Offer, _Fleet] = {}  # of the offers that have sessions
+        self._turns = itertools.count(1)
+        # Reason and deadline, by instance id, until the worker confirms that it is draining.
+        self._asked_to_drain: dict[str, tuple[str, int | None]] = {}
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def __iter__(self) -> Iterator[Session]:
+        return iter(self._sessions.values())
+
+    def get(self, instance_id: str) -> Session | None:
+        return self._sessions.get(instance_id)
+
+    def reset(self, ready: ReadyOrder) -> None:
+        """Redirects every worker at the end of a term, and adopts the next term's ready order."""
+        for session in list(self):
+            session.offer = None
+            session.stream.redirect()
+        self._ready = ready
+        for table in (self._sessions, self._offers, self._fleets, self._asked_to_drain):
+            table.clear()
+
+    def attach(self, session: Session) -> None:
+        """Adds a session, and ends an older one of the same worker process."""
+        if (older := self.get(session.instance_id)) is not None:
+            self.detach(older)
+            older.stream.replaced()
+        self._sessions[session.instance_id] = session
+        names = frozenset(session.queues), frozenset(session.handlers)
+        if names not in self._offers:
+            self._drop_unused_offers()
+            self._offers[names] = Offer(*names)
+            self._ready.add_offer(self._offers[names])
+        session.offer, session.turn = self._offers[names], next(self._turns)
+        self._fleets.setdefault(session.offer, _Fleet()).ranks[session] = None
+        for run in self._holders.held_by(session.instance_id):
+            self._holders.forward_cancel(run, session.stream.cancel, again=True)
+        if (asked := self._asked_to_drain.get(session.instance_id)) is not None:
+            session.stream.drain(*asked)
+        self._notify_watchers()
+        self._wake()
+
+    def detach(self, session: Session) -> None:
+        """Forgets a session. Its leases stay until they expire or are renewed by its next one."""
+        offer, session.offer = session.offer, None
+        if offer is None:
+            return
+        fleet = self._fleets[offer]
+        del self._sessions[session.instance_id], fleet.ranks[session]
+        fleet.changed.discard(session)
+        if not fleet.ranks:
+            del self._fleets[offer]
+        self._notify_watchers()
+
+    def _drop_unused_offers(self) -> None:
+        if len(self._offers) - len(self._fleets) >= UNUSED_OFFERS_MAX:
+            unused = [names for names, offer in self._offers.items() if offer not in self._fleets]
+            for names in unused[:UNUSED_OFFERS_MAX]:
+                self._ready.remove_offer(self._offers.pop(names))
+
+    def _notify_watchers(self) -> None:
+        for event in self.watchers:
+            event.set()
+
+    # -- room and load -----------------------------------------------------------------------------
+
+    def credit(self, session: Session, *, slots: int, seen_assign_seq: int) -> None:
+        """Takes in how many slots are free after the assignments up to `seen_assign_seq`."""
+        session.credit = slots
+        unseen = session.unseen
+        while unseen and unseen[0][0] <= seen_assign_seq:
+            _, items, token = unseen.popleft()
+            session.unseen_items -= items
+            if not unseen or unseen[0][2] != token:  # else there are more frames of it
+                self._leases.received(token, session.instance_id)
+        self.reconsider(session)
+
+    def reconsider(self, session: Session) -> None:
+        """Must be called when a session's load changes or it may have gained room."""
+        if (offer := session.offer) is not None:
+            self._fleets[offer].changed.add(session)
+            if session.free() > 0 and (offer.item_ids or offer.notified):
+                self._ready.candidates[offer] = None
+                self._wake()
+
+    def end_turn(self, session: Session) -> None:
+        """Moves a session that was given runs behind others with the same load."""
+        assert session.offer is not None, "runs were picked for a detached session"
+        session.turn = next(self._turns)
+        self._fleets[session.offer].changed.add(session)
+
+    def least_loaded(self, offer: Offer) -> Ranked | None:
+        """The session of an offer that is next to get runs; None if none has room."""
+        fleet = self._fleets.get(offer)
+        if fleet is None:
+            return None
+        ranks, heap = fleet.ranks, fleet.heap
+        while fleet.changed:
+            session = fleet.changed.pop()
+            busy = self._holders.count(session.instance_id) + session.granting
+            ranked = (busy / session.slots, session.turn, session) if session.free() > 0 else None
+            ranks[session] = ranked
+            if ranked is not None:
+                heappush(heap, ranked)
+        if len(heap) > 4 * len(ranks):
+            heap[:] = sorted(filter(None, ranks.values()))
+        while heap:
+            session = heap[0][2]
+            if ranks.get(session) is heap[0] and session.has_room():
+                return heap[0]
+            heappop(heap)
+        return None
+
+    # -- draining and listing ----------------------------------------------------------------------
+
+    def ask_to_drain(self, session: Session, reason: str, deadline_ms: int | None) -> None:
+        """Asks a worker process to leave; in its next session as well, until it says that it does.
+
+        One that is frozen loses its session, and with it what it has not read.
+        """
+        asked = self._asked_to_drain
+        asked.pop(session.instance_id, None)
+        if len(asked) >= ASKED_MAX:
+            del asked[next(iter(asked))]
+        asked[session.instance_id] = reason, deadline_ms
+        session.stream.drain(reason, deadline_ms)
+
+    def drain(self, session: Session, deadline_ms: int | None = None) -> None:
+        """Gives the session nothing more: its worker says that it drains, and within what time."""
+        self._asked_to_drain.pop(session.instance_id, None)
+        session.draining = True
+        session.drain_deadline_ms = deadline_ms
+        self._notify_watchers()
+
+    def of_worker(self, worker_id: str) -> list[Session]:
+        """Of all processes that go by this id."""
+        return [each for each in self._sessions.values() if each.worker_id == worker_id]
+
+    def serving(self, queue: str, handler: str) -> list[Session]:
+        fleets = filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler)))
+        return [session for fleet in fleets for session in fleet.ranks]
+
+    def workers(
+        self, after: tuple[str, str] = ("", ""), most: int | None = None
+    ) -> list[WorkerInfo]:
+        """Workers with a session, by worker id and instance id; the first so many after these."""
+        by_ids = {(one.worker_id, one.instance_id): one for one in self._sessions.values()}
+        following = sorted(ids for ids in by_ids if ids > after)
+        return [self.info(by_ids[ids]) for ids in following[:most]]
+
+    def info(self, session: Session) -> WorkerInfo:
+        """A worker that has a session, as it is now."""
+        return WorkerInfo(
+            session.worker_id,
+            session.instance_id,
+            session.queues,
+            session.handlers,
+            session.slots,
+            self._holders.count(session.instance_id),
+            session.last_heartbeat_time_ms,
+            session.draining,
+            session.sdk,
+            session.labels,
+        )
+
+    def lost(self) -> list[tuple[str, str, int]]:
+        """Worker processes with leases and no session: worker id, instance id, leases."""
+        return sorted(each for each in self._holders.processes() if each[1] not in self._sessions)
+
+
+def _frames(runs: list[Assigned]) -> Iterator[list[Assigned]]:
+    frame: list[Assigned] = []
+    frame_bytes = 0
+    for assigned in runs:
+        run, _, payload = assigned
+        size_bytes = len(payload) + len(run.stage.checkpoint)
+        if frame and frame_bytes + size_bytes > FRAME_BYTES_MAX:
+            yield frame
+            frame, frame_bytes = [], 0
+        frame.append(assigned)
+        frame_bytes += size_bytes
+    yield frame
