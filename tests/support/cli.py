@@ -21,7 +21,7 @@ from tocsin.calendar import (
 )
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.errors import InvalidArgument, NotFound, Unavailable
+from tocsin.errors import InvalidArgument, NotFound, Unavailable, WaitTimeout
 from tocsin.schedule import Every
 from tocsin.types import (
     Applied,
@@ -371,7 +371,7 @@ class FakeClient:
     def wait_run(self, name: str, timeout: float | None = None) -> Run:
         self._note("wait_run", name, timeout)
         if not self.runs[0].state.is_final:
-            raise TimeoutError(f"{name} is still {self.runs[0].state}")
+            raise WaitTimeout(f"{name} is still {self.runs[0].state}", runs=self.runs[:1])
         return self.runs[0]
 
     def get_fence(self, resource: str, *, stale_ok: bool = False) -> types.Fence:

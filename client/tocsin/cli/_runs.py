@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
+from tocsin.errors import Unavailable, WaitTimeout
 from tocsin.types import Attempt, AttemptOutcome, Run, RunState
 
 if TYPE_CHECKING:
+    from tocsin.cli._options import Settings
     from tocsin.client import Client
 
 # `run wait` ends with one of these; anything else means that the run has not ended.
 _EXIT_CODES = {RunState.SUCCEEDED: 0, RunState.FAILED: 10, RunState.CANCELLED: 11}
 EXIT_NOT_FINISHED = 12
+READ_WITHIN_S = 2.0  # to read the run once, however short the timeout
 
 
 def exit_code(run: Run) -> int:
@@ -25,12 +29,20 @@ def exit_code(run: Run) -> int:
     return _EXIT_CODES.get(run.state, EXIT_NOT_FINISHED)
 
 
-def wait_for(client: Client, name: str, timeout: timedelta | None) -> Run:
-    """The run when it has ended, or as it is when the time is up."""
+def wait_for(settings: Settings, client: Client, name: str, timeout: timedelta | None) -> Run:
+    """The run when it has ended, or as last seen when the time is up."""
+    if timeout is None:
+        return client.wait_run(name)
     try:
-        return client.wait_run(name, None if timeout is None else timeout.total_seconds())
-    except TimeoutError:
-        return client.get_run(name)
+        return client.wait_run(name, timeout.total_seconds())
+    except WaitTimeout as error:
+        if error.runs:
+            return error.runs[0]
+        left_s = READ_WITHIN_S - timeout.total_seconds()
+        if left_s <= 0:
+            raise Unavailable(str(error), hint="check tocsin cluster status") from None
+    with replace(settings, timeout_s=left_s).client() as quick:
+        return quick.get_run(name)
 
 
 def _event_fields(run: Run) -> list[tuple[str, str]]:

@@ -302,14 +302,15 @@ def wait(
 ) -> None:
     """Wait for a run to finish.
 
-    Exit codes: 0 succeeded, 10 failed, 11 cancelled, 12 not finished within --timeout.
+    Exit codes: 0 succeeded, 10 failed, 11 cancelled, 12 not finished within --timeout, 5 no node
+    returned the run within --timeout (at least 2s).
 
     \b
     Examples:
       tocsin run wait hello/20261129T070000Z --timeout 5m && echo done
     """
     with settings.client() as client:
-        ended = wait_for(client, name, timeout)
+        ended = wait_for(settings, client, name, timeout)
     _output.show_object(
         settings, lambda: as_json(ended), name=ended.name, text=lambda: print_run(ended)
     )

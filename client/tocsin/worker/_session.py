@@ -45,6 +45,7 @@ CONFIRM_AFTER = 0.25  # seconds from an assignment to the heartbeat that has it 
 ENDED_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it has ended
 STALL = 1.0  # seconds in which nothing here ran: what is read after it may be old
 ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
+REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
 REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the message limit
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
 BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
@@ -118,6 +119,7 @@ class Session:
         self._drain_reason: str | None = None
         self._drain_time: float | None = None  # when what still runs is stopped
         self._abort_time: float | None = None
+        self._drained_since: float | None = None  # since when only reports are left
         self._loop: asyncio.AbstractEventLoop | None = None
         self._wake = asyncio.Event()
         self._awake = clock()  # when something here last ran
@@ -138,7 +140,10 @@ class Session:
         return bool(self._unacknowledged or self._waiting or self._checkpoints.pending)
 
     def drain(self, reason: str) -> None:
-        """Takes nothing more; `run` returns when all has ended and been acknowledged."""
+        """Takes nothing more; `run` returns when all has ended and been acknowledged.
+
+        Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
+        """
         if self._drain_reason is None:
             self._drain_reason = reason
             self.soon(self._release_waiting)
@@ -825,8 +830,12 @@ class Session:
     def _is_done(self) -> bool:
         if self._abort_time is not None and self._clock() >= self._abort_time:
             return True
-        busy = self._running or self._waiting or self._unacknowledged
-        return self._drain_reason is not None and not busy
+        if self._drain_reason is None or self._running or self._waiting:
+            return False
+        if self._drained_since is None:
+            self._drained_since = self._clock()
+        alone = self._clock() - max(self._drained_since, self._connection.frame_time)
+        return not self._unacknowledged or alone >= REPORT_WITHIN
 
     def _wake_if_due(self) -> None:
         """Has the writer look for what to send, unless it will in time by itself.

@@ -170,7 +170,7 @@ def trigger(
             _output.note(missing)
         if wait:
             _output.note(f"waiting for {run.name}")
-            run = wait_for(client, run.name, wait_timeout)
+            run = wait_for(settings, client, run.name, wait_timeout)
     _output.show_object(
         settings,
         lambda: as_json(run),
