@@ -1,0 +1,74 @@
+"""Options and start-up steps that the built-in workers share."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from tocsin.cli import _complete
+from tocsin.cli._numbers import Whole
+from tocsin.cli._options import Settings
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+secrets_dir_option = click.option(
+    "--secrets-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Read the secrets that jobs name from DIR/NAMESPACE/NAME, at each attempt.",
+)
+
+
+def worker_options(default_queue: str, slots_help: str) -> Callable[[_F], _F]:
+    """Adds --queue, --slots and --id."""
+    queues = click.option(
+        "--queue",
+        "queues",
+        multiple=True,
+        metavar="NAME",
+        callback=lambda context, option, value: encodable(
+            context, option, value or (default_queue,)
+        ),
+        shell_complete=_complete.queues,
+        help=f"Take runs from this queue.  [repeatable; default: {default_queue}]",
+    )
+    slots = click.option(
+        "--slots", type=Whole(1, 10_000), default=8, show_default=True, help=slots_help
+    )
+    worker_id = click.option(
+        "--id",
+        "worker_id",
+        metavar="ID",
+        callback=encodable,
+        help="Worker name, shown in listings.  [default: host and process id]",
+    )
+    return lambda command: queues(slots(worker_id(command)))
+
+
+def encodable(context: click.Context, option: click.Parameter, value: Any) -> Any:
+    """Arguments that are not UTF-8 arrive with lone surrogates, which no message can carry."""
+    texts: tuple[str, ...] = (value,) if isinstance(value, str) else value or ()
+    for text in texts:
+        try:
+            text.encode()
+        except UnicodeEncodeError:
+            raise click.BadParameter(f"{text!r} is not UTF-8") from None
+    return value
+
+
+def start_logging() -> None:
+    logging.basicConfig(
+        level=logging.INFO, stream=sys.stderr, format="%(asctime)s %(levelname)s %(message)s"
+    )
+
+
+def check_target(settings: Settings) -> None:
+    """Raises ConfigError, where the worker itself would end the process without our hint."""
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+
+    resolve(settings.target, settings.credentials)
