@@ -15,7 +15,7 @@ cluster_id: local           # nodes reject peers and data directories with a dif
 #   raft: traffic between nodes
 #   api:  gRPC for clients and workers, which can connect to any node
 #   http: Prometheus metrics at /metrics (optional)
-# Until access control exists, only loopback addresses are accepted.
+# Addresses beyond loopback need TLS and tokens. `tocsin cluster init` writes the files for that.
 nodes:
   - {id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103"}
   - {id: n2, raft: "127.0.0.1:7201", api: "127.0.0.1:7202", http: "127.0.0.1:7203"}
@@ -35,8 +35,7 @@ raft:
   max_clock_skew: 1s        # a majority of wall clocks this close together corrects cluster time
 
   # Nodes always use mutual TLS. By default, certificates are created in data_dir/certs on first
-  # start, which suits nodes on one machine. Otherwise run `tocsin certs create`, and give each node
-  # ca.crt and its own <id>.crt and <id>.key.
+  # start. See docs/operations/certificates.md.
   # certs: ./certs
   segment: 16MiB            # size of a log file; old files are deleted once a snapshot covers them
   snapshot_every: 64MiB     # amount of log between snapshots

@@ -4,9 +4,10 @@
 //
 // It finds the leader by the standard health service: the node that reports `tocsin.leader` as
 // SERVING. Each run that it sees succeed is one line of JSON; when its input ends, it deletes the
-// job and ends.
+// job and ends. With $TOCSIN_CREDENTIALS it connects with TLS and that file's token.
 'use strict';
 
+const fs = require('node:fs');
 const grpc = require('@grpc/grpc-js');
 const loader = require('@grpc/proto-loader');
 
@@ -23,15 +24,30 @@ const loaded = loader.loadSync(['tocsin/v1/job.proto', 'tocsin/v1/run.proto', 'h
   includeDirs,
 });
 const { tocsin, grpc: standard } = grpc.loadPackageDefinition(loaded);
-const nodes = addresses.map((address) => {
-  const plain = grpc.credentials.createInsecure();
-  return {
-    address,
-    jobs: new tocsin.v1.JobService(address, plain),
-    runs: new tocsin.v1.RunService(address, plain),
-    health: new standard.health.v1.Health(address, plain),
-  };
-});
+
+function secured(path) {
+  const file = JSON.parse(fs.readFileSync(path, 'utf8'));
+  const token = grpc.credentials.createFromMetadataGenerator((_, done) => {
+    const metadata = new grpc.Metadata();
+    metadata.set('authorization', `Bearer ${file.token}`);
+    done(null, metadata);
+  });
+  const tls = grpc.credentials.createSsl(Buffer.from(file.ca));
+  const name = 'node.tocsin.invalid';
+  return [
+    grpc.credentials.combineChannelCredentials(tls, token),
+    { 'grpc.ssl_target_name_override': name, 'grpc.default_authority': name },
+  ];
+}
+
+const { TOCSIN_CREDENTIALS } = process.env;
+const channel = TOCSIN_CREDENTIALS ? secured(TOCSIN_CREDENTIALS) : [grpc.credentials.createInsecure()];
+const nodes = addresses.map((address) => ({
+  address,
+  jobs: new tocsin.v1.JobService(address, ...channel),
+  runs: new tocsin.v1.RunService(address, ...channel),
+  health: new standard.health.v1.Health(address, ...channel),
+}));
 
 let leader = null;
 let stopping = false;

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -14,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from tests.docs.pages import block
 from tests.support.cluster import running
 from tocsin._transport.cluster_file import endpoints
 
@@ -29,13 +29,20 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-async def test_a_javascript_client_follows_the_leader_and_misses_no_run(tmp_path: Path) -> None:
-    with running(tmp_path, 3) as cluster:
+def test_the_manual_shows_the_code_that_is_tested() -> None:
+    assert block("reference/api.md", "createSsl") in (HERE / "client.js").read_text()
+
+
+@pytest.mark.parametrize("secured", [False, True])
+async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
+    tmp_path: Path, secured: bool
+) -> None:
+    with running(tmp_path, 3, secured=secured) as cluster:
         async with cluster.client() as client, asyncio.timeout(PATIENCE_S):
             leader = await cluster.leader(client)
             cluster.scratch.start_worker("w1", slots=4)
             addresses = dict(endpoints(str(cluster.scratch.config)).api)
-            process = await _start(addresses.values())
+            process = await _start(addresses.values(), cluster.scratch.client_environment())
             try:
                 lines = _lines(process)
                 assert (await anext(lines))["leader"] == addresses[leader]
@@ -60,14 +67,14 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(tmp_path
     assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))], seen
 
 
-async def _start(addresses: Any) -> asyncio.subprocess.Process:
+async def _start(addresses: Any, env: dict[str, str]) -> asyncio.subprocess.Process:
     common = Path(str(resources.files("google.rpc").joinpath("status.proto"))).parents[2]
     folders = [ROOT / "proto", common, HERE]
     return await asyncio.create_subprocess_exec(
         *("node", str(HERE / "client.js"), ",".join(addresses), ",".join(map(str, folders))),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
-        env=os.environ | {"NODE_PATH": str(PACKAGES)},
+        env=env | {"NODE_PATH": str(PACKAGES)},
     )
 
 

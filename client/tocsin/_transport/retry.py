@@ -199,10 +199,20 @@ def _kind_and_hint(
             Unavailable,
             "no reachable node can serve the request: check their health (cluster status)",
         )
-    return (
-        Unavailable,
-        "no node can be reached: check that the nodes are up and the addresses are correct",
-    )
+    return Unavailable, f"no node can be reached: {_connection_hint(last)}"
+
+
+def _connection_hint(failures: Sequence[Failure]) -> str:
+    """gRPC reports a TLS mismatch only in the text of a connection error."""
+    text = " ".join(failure.message for failure in failures)
+    if "CERTIFICATE_VERIFY_FAILED" in text:
+        return "check that the credential file has this cluster's CA and no certificate has expired"
+    if "WRONG_VERSION_NUMBER" in text:
+        return "the node does not use TLS, so connect without a credential file"
+    hint = "check that the nodes are up and the addresses are correct"
+    if "Socket closed" in text or "reset by peer" in text:
+        hint += "; a secured cluster needs a credential file in TOCSIN_CREDENTIALS"
+    return hint
 
 
 def is_leaderless(failure: Failure) -> bool:

@@ -49,11 +49,11 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     click.echo(f"Wrote cluster {config.cluster_id} to {folder}.")
     click.echo(f"Keep {folder / 'ca.key'} safe and off the nodes: it renews their certificates.")
     if source is not None:
-        click.echo("\nStop the existing nodes, then copy their data:")
+        click.echo("\nStop the existing nodes, then move their data:")
         existing = checked_config(source)
         for node_id in hosts:
             old, new = existing.node_data_dir(node_id), quote(str(folder / node_id / "data"))
-            click.echo(f"  mkdir {new} && cp -a {quote(str(old))} {new}")
+            click.echo(f"  mkdir {new} && mv {quote(str(old))} {new}")
     click.echo("\nCopy each folder to its host:")
     for node_id, host in hosts.items():
         click.echo(f"  scp -r {quote(str(folder / node_id))} {quote(f'{host}:{homes[node_id]}')}")

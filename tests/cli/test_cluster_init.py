@@ -1,0 +1,127 @@
+"""`tocsin cluster init` and `tocsin certs renew`, which only write files."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from cryptography import x509
+
+from tocsin._transport import credentials
+from tocsin.cli import cli
+from tocsin_node import certs, config
+
+INIT = "cluster init prod n1=a.example n2=192.0.2.2:9000 n3=2001:db8::3"
+
+
+@pytest.fixture(autouse=True)
+def in_an_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def tocsin(command, code=0):
+    result = CliRunner().invoke(cli, command.split())
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+def files(folder="."):
+    return {str(path): path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+def names(node):
+    certificate = x509.load_pem_x509_certificate(Path(f"prod/{node}/certs/{node}.crt").read_bytes())
+    found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return [str(name.value) for name in found]
+
+
+def load_n1():
+    own = certs.node_files(Path("prod/n1/certs"), "n1")
+    return certs.load(own, certs.NodeName("prod", "n1"), for_api=True)
+
+
+def test_each_node_gets_only_its_own_secret():
+    output = tocsin(INIT)
+    admin = credentials.read("prod/admin.cred")
+    assert list(admin.endpoints.values()) == [
+        "a.example:7102",
+        "192.0.2.2:9001",
+        "[2001:db8::3]:7102",
+    ]
+    assert {Path(name).name for name in files("prod/n2")} == {
+        "cluster.yaml",
+        "ca.crt",
+        "n2.crt",
+        "n2.key",
+    }
+    assert [name for name, data in files().items() if admin.token.encode() in data] == [
+        "prod/admin.cred"
+    ]
+    assert admin.token not in output
+    assert "scp -r prod/n3 '[2001:db8::3]:tocsin'" in output
+    assert config.load("prod/n3/cluster.yaml", {}).auth.hashes == {
+        credentials.token_hash(admin.token)
+    }
+    assert names("n3") == ["tocsin://prod/node/n3", "node.tocsin.invalid", "2001:db8::3"]
+    days = {kind: (each.end - each.start).days for kind, each in load_n1().lifetimes.items()}
+    assert days == {"node": 825, "ca": 3650}
+
+
+def test_nodes_on_one_host_get_their_own_ports():
+    tocsin("cluster init prod n1=localhost n2=localhost n3=localhost")
+    endpoints = credentials.read("prod/admin.cred").endpoints
+    assert list(endpoints.values()) == ["localhost:7102", "localhost:7202", "localhost:7302"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("prod n1=a", "not empty"),
+        ("new a.example", "expected ID=HOST"),
+        ("new n1=a n2=b", "1, 3, 5 or 7"),
+        ("new n1=a n1=b n3=c", "unique id"),
+        ("new ../n1=a", "nodes[0].id"),
+        ("new n1=me@a", "host name"),
+        ("new n1=a:65535", "port"),
+        ("new ca=a", "reserved"),
+        ("New! n1=a", "cluster_id"),
+        ("new --from prod/n1/cluster.yaml n1=a", "n1, n2, n3"),
+    ],
+)
+def test_bad_arguments_write_nothing(arguments, message):
+    tocsin(INIT)
+    before = files()
+    assert message in tocsin(f"cluster init {arguments}", 2)
+    assert files() == before
+
+
+def test_renewal_changes_only_node_certificates_and_follows_a_new_host():
+    tocsin(INIT)
+    own = Path("prod/n1/cluster.yaml")
+    own.write_text(own.read_text().replace("a.example", "z.example"))
+    before = files()
+    tocsin("certs renew prod")
+    changed = {name for name, data in files().items() if before.get(name) != data}
+    assert changed == {f"prod/{node}/certs/{node}.crt" for node in ("n1", "n2", "n3")}
+    assert names("n1")[1:] == ["node.tocsin.invalid", "z.example"]
+
+
+def test_an_extended_ca_is_interchangeable_with_the_old_one():
+    tocsin(INIT)
+    old = load_n1().pem
+    assert "CA was extended" in tocsin("certs renew prod --days 3650")
+    new = load_n1().pem
+    assert credentials.read("prod/admin.cred").ca.encode() == new.ca != old.ca
+    for ca, cert in ((old.ca, new.cert), (new.ca, old.cert)):
+        Path("prod/n1/certs/ca.crt").write_bytes(ca)
+        Path("prod/n1/certs/n1.crt").write_bytes(cert)
+        assert load_n1().pem.cert == cert
+
+
+def test_renewal_needs_the_ca_key_and_signs_no_foreign_certificate():
+    tocsin(INIT)
+    shutil.copy(certs.create(Path("other"), "prod", ["n3"])["n3"].cert, "prod/n3/certs")
+    before = files()
+    assert "ca.key cannot be read" in tocsin("certs renew prod/n1/certs", 2)
+    assert "not a node certificate of this CA" in tocsin("certs renew prod", 2)
+    assert files() == before
