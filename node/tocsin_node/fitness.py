@@ -68,6 +68,8 @@ class NodeFitness:
         doubt = self.doubts(self._node_id, wall_ms=None, tzdata=self._tzdata)
         failing = self._replica.failing.items()
         parts = tuple(f"its {name} failed at entry {index}" for name, index in failing)
+        if self._replica.state.access.enabled and self._replica.config.auth is None:
+            parts += ("its cluster file has no auth section",)
         return (doubt, *parts) if doubt else parts
 
     def doubts(self, node_id: str, *, wall_ms: int | None, tzdata: str) -> str:

@@ -97,9 +97,12 @@ class Parent:
 
     namespace: str = ""
     job: str = ""  # full name
+    permitted: frozenset[str] | None = None  # the namespaces open to the caller; None: all
 
     def holds(self, job_name: str) -> bool:
         """Whether a job, by its full name, is within."""
+        if self.permitted is not None and job_name.partition("/")[0] not in self.permitted:
+            return False
         if self.job:
             return job_name == self.job
         return not self.namespace or job_name.startswith(f"{self.namespace}/")

@@ -5,7 +5,15 @@ Every response names the leader in its trailing metadata; streams also do so in 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+)
+from contextlib import aclosing
 from typing import Any, NoReturn
 
 import grpc
@@ -20,6 +28,8 @@ from tocsin_node.api.metadata import (
     Metadata,
     call_context,
 )
+from tocsin_node.service.access.guard import Guard
+from tocsin_node.service.access.redaction import redact
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.service.routing import Router, UnaryHandler
@@ -33,7 +43,8 @@ _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of the Tocsin services. The health service passes through unchanged."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, guard: Guard) -> None:
+        self._guard = guard
         self._router = router
         self._wrapped: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
 
@@ -59,7 +70,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         # request INVALID_ARGUMENT, where gRPC would report INTERNAL.
         parse, encode = handler.request_deserializer, handler.response_serializer
         if handler.unary_unary is not None:
-            serve = self._unary(method, handler.unary_unary, parse)
+            serve = self._unary(method, self._guard.protect(method, handler.unary_unary), parse)
             return grpc.unary_unary_rpc_method_handler(serve, None, serialize)
         if handler.unary_stream is not None:
             serve = self._server_stream(method, handler.unary_stream, parse)
@@ -72,7 +83,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         async def serve(data: bytes, call: Any) -> Message | bytes:
             request = None
             try:
-                context = self._admit(call, streaming=False)
+                context = await self._admit(method, call, streaming=False)
                 request = _decode(parse, data)
                 response = await self._router.route(method, handler, request, context)
             except Exception as error:
@@ -83,14 +94,21 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         return serve
 
     def _server_stream(
-        self, method: Method, handler: Callable[..., AsyncIterator[Message]], parse: Parse
+        self, method: Method, handler: Callable[..., AsyncGenerator[Message, None]], parse: Parse
     ) -> Callable[..., Any]:
-        async def serve(data: bytes, call: Any) -> AsyncIterator[Message]:
+        async def serve(data: bytes, call: Any) -> None:
             await call.send_initial_metadata(self._leader_metadata())
             try:
-                context = self._admit(call, streaming=True)
-                async for response in handler(_decode(parse, data), context):
-                    yield response
+                context = await self._admit(method, call, streaming=True)
+                request = _decode(parse, data)
+                self._guard.authorize(method, request, context)
+                async with (
+                    self._guard.stream(method, context),
+                    aclosing(handler(request, context)) as responses,
+                ):
+                    async for response in responses:
+                        redact(response, context.caller)
+                        await call.write(response)
             except Exception as error:
                 await self._fail(call, error, method)
             call.set_trailing_metadata(self._leader_metadata())
@@ -103,17 +121,20 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         async def serve(frames: AsyncIterable[bytes], call: Any) -> None:
             await call.send_initial_metadata(self._leader_metadata())
             try:
-                context = self._admit(call, streaming=True)
-                await handler(_decode_each(parse, frames), context)
+                context = await self._admit(method, call, streaming=True)
+                self._guard.authorize(method, None, context)
+                async with self._guard.stream(method, context):
+                    await handler(_decode_each(parse, frames), context)
             except Exception as error:
                 await self._fail(call, error, method)
             call.set_trailing_metadata(self._leader_metadata())
 
         return serve
 
-    def _admit(self, call: Any, *, streaming: bool) -> CallContext:
+    async def _admit(self, method: Method, call: Any, *, streaming: bool) -> CallContext:
         context = call_context(call, streaming=streaming)
         self._router.admit(context)
+        await self._guard.authenticate(method, context)
         return context
 
     async def _fail(
@@ -125,6 +146,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             passed = error.error
             await call.abort(passed.code(), passed.details() or "", self._passed_metadata(passed))
         refusal = self._router.error_for(error, method, request)
+        self._guard.note_error(method, refusal, call_context(call, streaming=True))
         await abort(call, refusal, trailing=self._leader_metadata())
 
     def _leader_metadata(self) -> Metadata:

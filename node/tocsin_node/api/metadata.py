@@ -7,6 +7,7 @@ from typing import Any
 
 from tocsin_node.service.context import CallContext
 
+AUTHORIZATION_KEY = "authorization"
 FORWARDED_KEY = "tocsin-forwarded"  # id of the node that forwarded
 CLUSTER_ID_KEY = "tocsin-cluster-id"  # of the cluster that the caller means, if it knows
 REQUEST_TIME_KEY = "tocsin-request-time"  # when the caller first sent a request, UTC milliseconds
@@ -24,10 +25,14 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
 
     The request time is ignored if it is malformed, and on streams, which carry many requests.
     """
-    context = CallContext(call.time_remaining, call.write)
+    context = CallContext(
+        call.time_remaining, call.write, peer=lambda: call.peer().rpartition(":")[0]
+    )
     for key, value in call.invocation_metadata() or ():
         if key == CLUSTER_ID_KEY:
             context.cluster_id = value
+        elif key == AUTHORIZATION_KEY:
+            context.authorization = value
         elif key == FORWARDED_KEY:
             context.forwarded = True
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
@@ -38,6 +43,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
 def forwarded_metadata(context: CallContext, node_id: str) -> Metadata:
     """The metadata with which a node forwards a call to the leader."""
     metadata: Metadata = ((FORWARDED_KEY, node_id),)
+    if context.authorization:
+        metadata += ((AUTHORIZATION_KEY, context.authorization),)
     if context.request_time_ms:
         metadata += ((REQUEST_TIME_KEY, str(context.request_time_ms)),)
     return metadata

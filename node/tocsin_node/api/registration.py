@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 
 from tocsin.v1 import (
+    access_pb2_grpc,
     calendar_pb2_grpc,
     cluster_pb2_grpc,
     fence_pb2_grpc,
@@ -29,6 +30,7 @@ def register_services(services: Services, server: grpc.aio.Server) -> None:
         (fence_pb2_grpc.add_FenceServiceServicer_to_server, services.fences),
         (calendar_pb2_grpc.add_CalendarServiceServicer_to_server, services.calendars),
         (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
+        (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
     )
     for add, service in registrations:
         add(service, server)

@@ -203,8 +203,7 @@ class _Stream:
         if request is None:
             await handler.stream_stream(self._iterate(), self.context)
             return
-        async for response in handler.unary_stream(_decoded(handler, request), self.context):
-            await self._put(response)
+        await handler.unary_stream(_decoded(handler, request), self.context)
 
     async def read(self) -> Any:
         """The next response as bytes, or how the call has ended, again and again."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from tocsin_node.core.command import SCHEMA, UseSchema
+from tocsin_node.core.command import SCHEMA, EnableAuth, UseSchema
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
@@ -29,7 +29,7 @@ class Upgrade(LeaderLoop):
         self._schema = schema  # what this node understands
 
     async def _run(self) -> None:
-        if self._replica.state.schema < self._schema:
+        if self._replica.state.schema < self._schema or self._must_enable_auth():
             await super()._run()
 
     async def _pass(self) -> None:
@@ -37,7 +37,14 @@ class Upgrade(LeaderLoop):
         if level > self._replica.state.schema:
             log.info("all members support command schema %d; enabling it", level)
             await self._replica.execute(UseSchema(level), reserved=True)
+        if self._must_enable_auth():
+            log.info("enabling authentication for the whole cluster")
+            await self._replica.execute(EnableAuth(), reserved=True)
         await asyncio.sleep(LOOK_S)
+
+    def _must_enable_auth(self) -> bool:
+        state, configured = self._replica.state, self._replica.config.auth is not None
+        return configured and not state.access.enabled and state.schema >= EnableAuth.schema
 
     def _understood(self) -> int:
         """What every member understands, as far as this node has heard."""

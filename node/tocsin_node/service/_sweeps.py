@@ -68,15 +68,16 @@ class Sweeps:
         Raises:
             RequestError, RaftError: as any change; what was done until then stays done.
         """
-        under_way = self._tasks.get(key.id)
+        request_id = self._replica.state.requests.id_of(key)
+        under_way = self._tasks.get(request_id)
         if under_way is None:
             if len(self._tasks) >= SWEEPS_MAX:
                 raise RequestError(
                     "OVERLOADED", f"{SWEEPS_MAX} bulk operations are already in progress"
                 )
             task = asyncio.ensure_future(self._sweep(key, wide))
-            self._tasks[key.id] = (key.digest, task)
-            task.add_done_callback(lambda task: self._over(key.id, task))
+            self._tasks[request_id] = (key.digest, task)
+            task.add_done_callback(lambda task: self._over(request_id, task))
         else:
             digest, task = under_way
             if digest != key.digest:
@@ -91,7 +92,7 @@ class Sweeps:
         return Counter(name.rpartition("/")[0] for name in await self._matching(wide, index))
 
     async def _sweep(self, key: RequestKey, wide: Wide) -> Sweep:
-        known = self._replica.state.requests.get(key.id)
+        known = self._replica.state.requests.find(key)
         index = self._replica.state.index + 1 if known is None else known.index
         names = [] if self._so_far(key).done else await self._matching(wide, index)
         at = 0
@@ -135,7 +136,7 @@ class Sweeps:
         )
 
     def _so_far(self, key: RequestKey) -> Sweep:
-        known = self._replica.state.requests.get(key.id)
+        known = self._replica.state.requests.find(key)
         return Sweep() if known is None else Sweep.read(known.subject)
 
     def _over(self, request_id: str, task: asyncio.Task[Sweep]) -> None:

@@ -150,12 +150,17 @@ class ServiceBase:
         return applied.value
 
     def _key(
-        self, context: CallContext, method: str, request_id: str, faults: Violations, *body: object
+        self,
+        context: CallContext,
+        method: str,
+        request_id: str,
+        faults: Violations,
+        *body: object,
+        namespace: str = "",
     ) -> RequestKey:
         admission.request_id(request_id, faults)
-        # A caller's clock that is ahead must not make its requests newer than they can be.
-        sent_ms = min(context.request_time_ms, self._replica.clock.now_ms())
-        return RequestKey(request_id, digest(method, *body), sent_ms)
+        now_ms = self._replica.clock.now_ms()
+        return context.request_key(request_id, digest(method, *body), now_ms, namespace)
 
     def _repeated(self, key: RequestKey) -> int | None:
         """Log index of this very request, if it was accepted before.
@@ -163,7 +168,7 @@ class ServiceBase:
         Raises:
             RequestError: REQUEST_ID_REUSED, another request had its id.
         """
-        known = self._replica.state.requests.get(key.id)
+        known = self._replica.state.requests.find(key)
         if known is None:
             return None
         if known.digest != key.digest:

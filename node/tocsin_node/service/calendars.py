@@ -148,6 +148,7 @@ class CalendarService(ServiceBase):
             most=admission.PAGE_SIZE_MAX,
         )
         faults.refuse_if_any()
+        parent = context.caller.narrow(parent)
         parameters = ("ListCalendars", request.parent)
         position = decode_token(request.page_token, *parameters)
         await self._fresh(request.stale_ok, context)

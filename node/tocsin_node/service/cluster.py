@@ -30,6 +30,7 @@ from tocsin_node.raft.engine import (
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
+from tocsin_node.service.access.counts import restrict_status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.routing import LeaderStatus
 
@@ -115,6 +116,7 @@ class ClusterService:
         _convert.put_time(response.cluster_time, replica.clock.now_ms())
         for node_id in engine.members:
             self._member(response.members.add(), node_id, peers.get(node_id))
+        await restrict_status(response, state, context.caller)
         return response
 
     async def TrustClock(  # noqa: N802

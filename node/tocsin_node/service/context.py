@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
+
+from tocsin_node.core.access import Actor
+from tocsin_node.core.command import RequestKey
+from tocsin_node.service.access.caller import ANONYMOUS, NOBODY, Caller
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 CALL_TIMEOUT_S = 10.0  # for calls without a deadline
@@ -22,6 +26,10 @@ class CallContext:
         request_time_ms: when the caller first sent the request, by its own clock; 0 if unknown.
         cluster_id: the cluster the caller expects to reach, if it named one.
         forwarded: the call must not be forwarded again. Any caller can set this.
+        authorization: the header that holds the caller's token. Never log it.
+        peer: returns the caller's network address, without the port.
+        caller, action: who is calling which method; set by the guard.
+        namespace: the namespace that the request names, if it names exactly one.
     """
 
     time_remaining: Callable[[], float | None]
@@ -29,6 +37,25 @@ class CallContext:
     request_time_ms: int = 0
     cluster_id: str | None = None
     forwarded: bool = False
+    authorization: str = field(default="", repr=False)
+    peer: Callable[[], str] = str
+    caller: Caller = NOBODY
+    action: str = ""
+    namespace: str = ""
+
+    def actor(self) -> Actor:
+        caller = self.caller
+        return Actor(caller.name, caller.token_id, self.action, caller.is_root_token)
+
+    def request_key(
+        self, request_id: str, digest: bytes, now_ms: int, namespace: str = ""
+    ) -> RequestKey:
+        """Identifies a write. The id is never scoped by token, so retries survive a rotation."""
+        sent_ms = min(self.request_time_ms, now_ms)  # the caller's clock may be ahead
+        if self.caller is ANONYMOUS:
+            return RequestKey(request_id, digest, sent_ms)
+        scope = namespace or self.namespace or f"@{self.caller.name}"
+        return RequestKey(request_id, digest, sent_ms, scope, self.actor())
 
     def timeout_s(self) -> float:
         """The time left, less a margin so that an error reaches the caller before its deadline."""

@@ -10,6 +10,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import DAY_MS, Fence
 from tocsin_node.service import _convert
+from tocsin_node.service.access.leases import require_advance, require_fence_read
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 
@@ -37,6 +38,7 @@ class FenceService(ServiceBase):
                 request.ttl, "ttl", faults, least=TTL_MS_MIN, most=TTL_MS_MAX
             )
         faults.refuse_if_any()
+        require_advance(self._replica.state, context.caller, run, request.fencing_token, resource)
         # A repeat changes nothing, so it needs no request id.
         command = AdvanceFence(run, request.fencing_token, resource, ttl_ms)
         fence = await self._execute(command, context)
@@ -50,6 +52,7 @@ class FenceService(ServiceBase):
         resource = _resource(request.resource, faults)
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
+        require_fence_read(self._replica.state, context.caller, resource)
         fence = self._replica.state.fence(resource)
         if fence is None:
             return fence_pb2.GetFenceResponse(fence=fence_pb2.Fence(resource=resource))

@@ -1,4 +1,4 @@
-"""One row per RPC: whether it writes, and which node handles it. Unlisted RPCs are not served."""
+"""One row per RPC: its effect, which node handles it, and who may call it. No others are served."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
+
+from tocsin_node.service.access import permission as p
+from tocsin_node.service.access.caller import Role
 
 PATH_PREFIX = "/tocsin.v1."
 
@@ -34,6 +37,7 @@ class Method:
     name: str
     effect: Effect
     route: Route
+    permission: p.Permission
 
     @property
     def path(self) -> str:
@@ -48,54 +52,94 @@ class Method:
         return self.route is Route.LOCAL
 
 
+_QUEUE_READER = p.per_item(Role.VIEWER, Role.WORKER, Role.MONITOR)
+
 _ROWS = (
-    Method("JobService/CreateJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/UpdateJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/GetJob", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/ListJobs", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/DeleteJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/PauseJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/TriggerJobs", Effect.WRITE, Route.LEADER),
-    Method("JobService/StreamTriggers", Effect.WRITE, Route.LEADER_STREAM),
-    Method("JobService/PreviewFireTimes", Effect.READ, Route.LOCAL_IF_UNNAMED),
-    Method("JobService/ListOccurrences", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/AuditJobs", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/ExplainOccurrence", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/ApplyJobs", Effect.WRITE, Route.LEADER),
-    Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER),
-    Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER),
-    Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("RunService/ListRuns", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER),
-    Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER),
-    Method("RunService/WatchRuns", Effect.READ, Route.LOCAL),
-    Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM),
-    Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER),
-    Method("WorkerService/DrainWorker", Effect.WRITE, Route.LEADER),
-    Method("QueueService/ListQueues", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("QueueService/GetQueue", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("QueueService/UpdateQueue", Effect.WRITE, Route.LEADER),
-    Method("QueueService/PauseQueue", Effect.WRITE, Route.LEADER),
-    Method("QueueService/ResumeQueue", Effect.WRITE, Route.LEADER),
-    Method("QueueService/DeleteQueue", Effect.WRITE, Route.LEADER),
-    Method("CalendarService/CreateCalendar", Effect.WRITE, Route.LEADER),
-    Method("CalendarService/UpdateCalendar", Effect.WRITE, Route.LEADER),
-    Method("CalendarService/GetCalendar", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("CalendarService/ListCalendars", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("CalendarService/DeleteCalendar", Effect.WRITE, Route.LEADER),
-    Method("CalendarService/PreviewCalendar", Effect.READ, Route.LEADER),
-    Method("FenceService/AdvanceFence", Effect.WRITE, Route.LEADER),
-    Method("FenceService/GetFence", Effect.READ, Route.LOCAL_IF_STALE_OK),
-    Method("ClusterService/GetStatus", Effect.READ, Route.LOCAL),
-    Method("ClusterService/TransferLeadership", Effect.WRITE, Route.LEADER),
-    Method("ClusterService/StreamSnapshot", Effect.READ, Route.LOCAL),
-    Method("ClusterService/TrustClock", Effect.WRITE, Route.LEADER),
-    Method("ClusterService/GetTzdata", Effect.READ, Route.LEADER),
-    Method("ClusterService/PreviewTzdata", Effect.READ, Route.LEADER),
-    Method("ClusterService/ApplyTzdata", Effect.WRITE, Route.LEADER),
+    Method("JobService/CreateJob", Effect.WRITE, Route.LEADER, p.editor(p.of_job)),
+    Method("JobService/UpdateJob", Effect.WRITE, Route.LEADER, p.editor(p.of_job)),
+    Method("JobService/GetJob", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
+    Method("JobService/ListJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method("JobService/DeleteJob", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
+    Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/TriggerJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.OPERATOR)),
+    Method(
+        "JobService/StreamTriggers", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.OPERATOR)
+    ),
+    Method(
+        "JobService/PreviewFireTimes", Effect.READ, Route.LOCAL_IF_UNNAMED, p.viewer(p.of_preview)
+    ),
+    Method("JobService/ListOccurrences", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
+    Method("JobService/AuditJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method(
+        "JobService/ExplainOccurrence", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
+    ),
+    Method("JobService/ApplyJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.EDITOR)),
+    Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
+    Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
+    Method("RunService/ListRuns", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
+    Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
+    Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent)),
+    Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
+    Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
+    Method(
+        "WorkerService/DrainWorker",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: request.worker_id),
+    ),
+    Method("QueueService/ListQueues", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
+    Method("QueueService/GetQueue", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
+    Method("QueueService/UpdateQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("QueueService/PauseQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("QueueService/ResumeQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("QueueService/DeleteQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("CalendarService/CreateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
+    Method("CalendarService/UpdateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
+    Method(
+        "CalendarService/GetCalendar", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
+    ),
+    Method(
+        "CalendarService/ListCalendars", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+    ),
+    Method("CalendarService/DeleteCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
+    Method("CalendarService/PreviewCalendar", Effect.READ, Route.LEADER, p.viewer(p.of_name)),
+    Method("FenceService/AdvanceFence", Effect.WRITE, Route.LEADER, p.per_item(Role.WORKER)),
+    Method(
+        "FenceService/GetFence",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.per_item(Role.VIEWER, Role.WORKER),
+    ),
+    Method("ClusterService/GetStatus", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method(
+        "ClusterService/TransferLeadership",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: request.target_id),
+    ),
+    Method("ClusterService/StreamSnapshot", Effect.READ, Route.LOCAL, p.BACKUP),
+    Method(
+        "ClusterService/TrustClock",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: request.node_id),
+    ),
+    Method("ClusterService/GetTzdata", Effect.READ, Route.LEADER, p.MONITOR),
+    Method("ClusterService/PreviewTzdata", Effect.READ, Route.LEADER, p.ADMIN),
+    Method("ClusterService/ApplyTzdata", Effect.WRITE, Route.LEADER, p.recorded_admin()),
+    Method("AccessService/WhoAmI", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method("AccessService/ApplyAccess", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("AccessService/ListAccess", Effect.READ, Route.LEADER, p.ADMIN),
+    Method("AccessService/PlanAccess", Effect.READ, Route.LEADER, p.ADMIN),
+    Method("AccessService/RevokeToken", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("AccessService/OpenSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
+    Method("AccessService/CloseSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
+    Method("AccessService/ListAccessEvents", Effect.READ, Route.LOCAL_IF_STALE_OK, p.ADMIN),
 )
 
 METHODS: Mapping[str, Method] = {method.path: method for method in _ROWS}

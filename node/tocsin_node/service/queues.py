@@ -20,10 +20,13 @@ from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.replica import Replica
 from tocsin_node.service._filters import queue_filter
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 
 RATE_INTERVAL_MS_MAX = 31 * DAY_MS
+
+_Counts = Counter[tuple[str, bool]]  # unfinished runs, by name and whether they are leased
 
 _KINDS = {
     queue_pb2.QUEUE_KIND_UNSPECIFIED: ScopeKind.QUEUE,
@@ -109,7 +112,9 @@ class QueueService(ServiceBase):
         await self._fresh(False, context)
         gate = self._replica.state.gates.get((kind, name))
         if gate is None or not gate.paused:
-            return queue_pb2.ResumeQueueResponse(queue=await self._shown(kind, name))
+            return queue_pb2.ResumeQueueResponse(
+                queue=await self._shown(kind, name, context.caller)
+            )
         command = commands.PauseGate(key, kind, name, False, "")
         return queue_pb2.ResumeQueueResponse(queue=await self._set(command, context))
 
@@ -129,7 +134,7 @@ class QueueService(ServiceBase):
         self, command: commands.SetGate | commands.PauseGate, context: CallContext
     ) -> queue_pb2.Queue:
         await self._execute(command, context)
-        return await self._shown(command.kind, command.name)
+        return await self._shown(command.kind, command.name, context.caller)
 
     def _proposed(self, kind: ScopeKind, name: str, etag: int, limits: _Limits) -> queue_pb2.Queue:
         """What an update would store, which the state machine would not refuse now."""
@@ -164,7 +169,14 @@ class QueueService(ServiceBase):
         name = _name(request.name, "name", faults)
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
-        return queue_pb2.GetQueueResponse(queue=await self._shown(kind, name))
+        visible = self._visible(kind, context.caller)
+        if visible is not None and name not in visible:
+            if kind is ScopeKind.NAMESPACE:
+                raise context.caller.missing(Role.VIEWER, name)
+            raise context.caller.missing(
+                Role.VIEWER, purpose=f"in a namespace that has queue {name}"
+            )
+        return queue_pb2.GetQueueResponse(queue=await self._shown(kind, name, context.caller))
 
     async def ListQueues(  # noqa: N802
         self, request: queue_pb2.ListQueuesRequest, context: CallContext
@@ -183,15 +195,17 @@ class QueueService(ServiceBase):
         position = decode_token(request.page_token, *parameters)
         await self._fresh(request.stale_ok, context)
         state = self._replica.state
-        names, waiting = await self._names(kind), await self._waiting(kind)
-        names.update(waiting)
+        counts = await self._counts(kind, context.caller)
+        names = self._visible(kind, context.caller)
+        if names is None:
+            names = frozenset(await self._names(kind)).union(name for name, _ in counts)
         response = queue_pb2.ListQueuesResponse()
         page = Page(size)
         for name in sorted(names):
             gate = state.gates.get((kind, name))
             if (position is not None and name <= position[1]) or not wanted(gate):
                 continue
-            proto = self._filled(kind, name, waiting[name])
+            proto = self._filled(kind, name, counts)
             if not page.takes(proto.ByteSize()):
                 last = (0, response.queues[-1].name)
                 response.next_page_token = encode_token(last, *parameters)
@@ -199,14 +213,20 @@ class QueueService(ServiceBase):
             response.queues.append(proto)
         return response
 
-    async def _shown(self, kind: ScopeKind, name: str) -> queue_pb2.Queue:
-        return self._filled(kind, name, (await self._waiting(kind))[name])
+    def _visible(self, kind: ScopeKind, caller: Caller) -> frozenset[str] | None:
+        """The names that the caller may read; None for all."""
+        if kind is ScopeKind.QUEUE:
+            return caller.visible_queues(self._replica.state.access)
+        return None if caller.sees_totals else caller.scopes[Role.VIEWER]
 
-    def _filled(self, kind: ScopeKind, name: str, waiting: int) -> queue_pb2.Queue:
+    async def _shown(self, kind: ScopeKind, name: str, caller: Caller) -> queue_pb2.Queue:
+        return self._filled(kind, name, await self._counts(kind, caller))
+
+    def _filled(self, kind: ScopeKind, name: str, counts: _Counts) -> queue_pb2.Queue:
         state = self._replica.state
         proto = _queue(kind, name, state.gates.get((kind, name)))
-        proto.held_run_count = state.held_in((kind, name))
-        proto.waiting_run_count = waiting
+        proto.held_run_count = counts[name, True]
+        proto.waiting_run_count = counts[name, False]
         if kind is ScopeKind.QUEUE:
             proto.worker_count = sum(name in worker.queues for worker in self._workers())
         return proto
@@ -224,18 +244,20 @@ class QueueService(ServiceBase):
             await self._slices.begin().look()
         return names
 
-    async def _waiting(self, kind: ScopeKind) -> Counter[str]:
-        """How many runs wait, by name; 0 also where only workers hold some."""
-        state, counts = self._replica.state, Counter[str]()
+    async def _counts(self, kind: ScopeKind, caller: Caller) -> _Counts:
+        """Counts the runs of the namespaces that the caller may read."""
+        state, counts, sees_all = self._replica.state, _Counts(), caller.sees_totals
         pace = self._slices.begin()
         for part in _parts_of(state.unfinished()):
             for name in part:
                 run = state.runs.get(name)
-                if run is not None and run.end_time_ms is None:
+                if run is not None and run.end_time_ms is None and (sees_all or caller.sees(name)):
                     by_job = kind is ScopeKind.NAMESPACE
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
-                    counts[key] += run.lease is None
+                    counts[key, run.lease is not None] += 1
             await pace.look()
+        for key in {key for key, _ in counts} if sees_all else ():
+            counts[key, True] = state.held_in((kind, key))  # exact, while the scan took time
         return counts
 
 

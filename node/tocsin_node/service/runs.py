@@ -40,6 +40,7 @@ from tocsin_node.service._pages import (
     encode_token,
 )
 from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
+from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.context import CallContext
 
 HEARTBEAT_MS = 2_000  # of silent watches; promised at least every 5 s
@@ -114,6 +115,7 @@ class RunService:
             most=admission.PAGE_SIZE_MAX,
         )
         faults.refuse_if_any()
+        parent = context.caller.narrow(parent)
         parameters = ("ListRuns", request.parent, request.filter)
         position = decode_token(request.page_token, *parameters)
         await self._fresh(request.stale_ok, context)
@@ -157,7 +159,7 @@ class RunService:
                     context,
                 )
             )
-        wide = _wide(request, faults, retry=False, reason=reason)
+        wide = _wide(request, context.caller, faults, retry=False, reason=reason)
         body = digest("CancelRuns", request.parent, request.filter, reason)
         return run_pb2.CancelRunsResponse(**await self._sweep(request, wide, body, faults, context))
 
@@ -182,7 +184,7 @@ class RunService:
                     context,
                 )
             )
-        wide = _wide(request, faults, retry=True)
+        wide = _wide(request, context.caller, faults, retry=True)
         body = digest("RetryRuns", request.parent, request.filter)
         return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, body, faults, context))
 
@@ -191,9 +193,7 @@ class RunService:
             admission.request_id(request.request_id, faults)
 
     def _key(self, context: CallContext, request_id: str, body: bytes) -> RequestKey:
-        return RequestKey(
-            request_id, body, min(context.request_time_ms, self._replica.clock.now_ms())
-        )
+        return context.request_key(request_id, body, self._replica.clock.now_ms())
 
     async def _change(
         self,
@@ -291,7 +291,9 @@ class RunService:
                 f"this node is at its limit of {WATCHES_MAX} watches; try another node",
             )
         self._refuse_undone(request.from_revision)
-        watch = _Watch(parent, wanted, request.from_revision, asyncio.Event())
+        watch = _Watch(
+            context.caller.narrow(parent), wanted, request.from_revision, asyncio.Event()
+        )
         self._watches.add(watch)
         try:
             async for frame in self._frames(watch):
@@ -483,9 +485,13 @@ def _names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
     )
 
 
-def _wide(request: _ChangeRequest, faults: Violations, *, retry: bool, reason: str = "") -> Wide:
+def _wide(
+    request: _ChangeRequest, caller: Caller, faults: Violations, *, retry: bool, reason: str = ""
+) -> Wide:
     parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-    return Wide(retry, parent, run_filter(request.filter, faults), reason)
+    return Wide(
+        retry, caller.narrow(parent, Role.OPERATOR), run_filter(request.filter, faults), reason
+    )
 
 
 def _counted(results: list[run_pb2.ItemResult]) -> dict[str, Any]:

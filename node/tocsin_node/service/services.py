@@ -5,6 +5,7 @@ from __future__ import annotations
 from tocsin_node.group import RaftGroup
 from tocsin_node.service._pages import Slices
 from tocsin_node.service._tzdata import Tzdata
+from tocsin_node.service.access.service import AccessService
 from tocsin_node.service.calendars import CalendarService
 from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
@@ -33,6 +34,7 @@ class Services:
         )
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
+        self.access = AccessService(replica, slices)
         self.fences = FenceService(replica)
         self.calendars = CalendarService(replica, slices, group.zones)
         self.cluster = ClusterService(

@@ -21,7 +21,7 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
     """
     if not key.id:  # one of many jobs, under the request of all
         return None
-    known = state.requests.get(state.requests.id_of(key))
+    known = state.requests.find(key)
     if known is None:
         if 0 < key.sent_time_ms <= state.requests.floor_ms:
             return Rejected(

@@ -33,6 +33,9 @@ class Requests(dict[str, Request]):
             return key.id
         return f"{key.scope}/{key.id}"
 
+    def find(self, key: RequestKey) -> Request | None:
+        return self.get(self.id_of(key))
+
     def begin_entry(self) -> None:
         self._drops_left = REQUESTS_DROPPED_MAX
 

@@ -158,10 +158,9 @@ class Reader:
 class Applying:
     """One call under way."""
 
-    def __init__(self, replica: Replica, request_id: str, *, sent_ms: int, timeout_s: float):
+    def __init__(self, replica: Replica, request: RequestKey, *, timeout_s: float):
         self._replica = replica
-        self._request_id = request_id
-        self._sent_ms = sent_ms
+        self._request = request
         self._timeout_s = timeout_s
 
     async def apply(
@@ -213,7 +212,9 @@ class Applying:
 
     def _key(self, suffix: str, part: _Part) -> RequestKey:
         body = [(one.name, one.written, one.payload, one.etag) for _, one in part]
-        return RequestKey(f"{self._request_id}.{suffix}", digest("ApplyJobs", body), self._sent_ms)
+        return replace(
+            self._request, id=f"{self._request.id}.{suffix}", digest=digest("ApplyJobs", body)
+        )
 
     async def _decide(
         self, key: RequestKey, part: _Part, create: Create, decide: Decide
@@ -243,7 +244,7 @@ class Applying:
         self, command: Batch, part: _Part, refused: dict[int, RequestError]
     ) -> list[Outcome]:
         results: list[tuple[str, Result | None]]
-        if (said := _all_said(command)) and command.request.id not in self._replica.state.requests:
+        if (said := _all_said(command)) and not self._replica.state.requests.find(command.request):
             # Nothing is written, and what is answered is true only if this node still leads.
             await self._replica.engine.read_barrier(timeout=self._timeout_s)
             results = [(mark, None) for mark in said]

@@ -17,10 +17,11 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
-from tocsin_node.core.model import Run, idempotency_key
+from tocsin_node.core.model import Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.service import _convert, status
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
 
@@ -224,8 +225,14 @@ class Triggers(ServiceBase):
                 faults,
                 bytes_max=self._replica.config.limits.payload_bytes,
             )
-        key = self._key(context, "TriggerJob", request_id, faults, name, payload)
+        namespace = namespace_of(name)
+        key = self._key(
+            context, "TriggerJob", request_id, faults, name, payload, namespace=namespace
+        )
         faults.refuse_if_any()
+        context.caller.require(Role.OPERATOR, namespace)
+        if payload is not None:
+            context.caller.require(Role.EDITOR, namespace, "to override a payload")
         return commands.TriggerJob(key, name, payload)
 
     def _made(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:

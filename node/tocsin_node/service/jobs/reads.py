@@ -10,7 +10,7 @@ from heapq import nsmallest
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Run
+from tocsin_node.core.model import Run, namespace_of
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import explain, instants_of
@@ -26,6 +26,7 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
+from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._history import audit_page, explanation, local_time
@@ -79,7 +80,8 @@ class JobReads(ServiceBase):
         job = require_job(self._replica.state, name)
         proto = _convert.job(self._replica.state, job)
         proto.waits_for = self._oldest_waits_for(name)
-        after = nsmallest(DEPENDANTS_SHOWN, self._replica.state.dependants.get(name, ()))
+        dependants = self._replica.state.dependants.get(name, ())
+        after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
         return job_pb2.GetJobResponse(job=proto, dependants=after)
 
     def _oldest_waits_for(self, job: str) -> str:
@@ -110,7 +112,7 @@ class JobReads(ServiceBase):
         response = job_pb2.ListJobsResponse()
         page = Page(size)
         first = f"{parent.namespace}/" if parent.namespace else ""
-        async for name in self._names_after(position[1] if position else first):
+        async for name in self._names_after(position[1] if position else first, context.caller):
             if not parent.holds(name):
                 break
             job = self._replica.state.job(name)
@@ -124,13 +126,17 @@ class JobReads(ServiceBase):
             response.jobs.append(proto)
         return response
 
-    async def _names_after(self, name: str) -> AsyncIterator[str]:
+    async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:
         """The names of jobs in order, those that are added meanwhile included where they belong."""
         pace = self._slices.begin()
+        restricted = not caller.has(Role.VIEWER)
         while names := self._names.after(name, most=SCAN_NAMES):
             for at, name in enumerate(names):  # noqa: PLR1704 -- goes on after the last one
                 if at % LOOK_EVERY == 0:
                     await pace.look()
+                if restricted and not caller.sees(name):
+                    name = f"{namespace_of(name)}/~"  # noqa: PLW2901 -- skips the whole namespace
+                    break
                 yield name
 
     async def ListOccurrences(  # noqa: N802
@@ -193,7 +199,7 @@ class JobReads(ServiceBase):
             require_job(self._replica.state, parent.job)
         audits, following = await audit_page(
             self._replica.state,
-            self._audited_names(parent, position),
+            self._audited_names(parent, position, context.caller),
             parent,
             position=position,
             after_ms=from_ms,
@@ -206,16 +212,16 @@ class JobReads(ServiceBase):
         return response
 
     async def _audited_names(
-        self, parent: admission.Parent, position: Position | None
+        self, parent: admission.Parent, position: Position | None, caller: Caller
     ) -> AsyncIterator[str]:
         """The names of jobs in order, from the first of the parent or the position's on."""
         first = parent.job or (position[1] if position else "")
-        if first:
+        if first and caller.sees(first):
             yield first
         if parent.job:
             return
         begin = f"{parent.namespace}/" if parent.namespace else ""
-        async for name in self._names_after(first or begin):
+        async for name in self._names_after(first or begin, caller):
             yield name
 
     async def ExplainOccurrence(  # noqa: N802

@@ -19,7 +19,7 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
-from tocsin_node.core.model import Job, JobSpec, ScheduleKind, utc_name
+from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules import dependants
 from tocsin_node.core.rules.zones import bare, with_rules
@@ -29,6 +29,7 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import jitter_ms
 from tocsin_node.service import _convert, status
+from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply
@@ -56,6 +57,7 @@ class JobWrites(ServiceBase):
         spec = admission.job_spec(request.job, faults, self._replica.config)
         key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
         faults.refuse_if_any()
+        context.caller.require_job(self._replica.state.access, name, spec)
 
         def decide() -> Command | Known:
             if self._repeated(key) is None:
@@ -89,6 +91,7 @@ class JobWrites(ServiceBase):
             request.allow_missing,
         )
         faults.refuse_if_any()
+        context.caller.require_job(self._replica.state.access, name, spec)
 
         def decide() -> Command | Known:
             index = self._repeated(key)
@@ -139,7 +142,7 @@ class JobWrites(ServiceBase):
         wanted: list[Wanted | RequestError] = []
         read = self._read(request.jobs) if count else self._reader.read_columns(request.columns)
         for number, one in enumerate(read):
-            wanted.append(one)
+            wanted.append(one if context.caller is ANONYMOUS else self._permitted(one, context))
             if number % _apply.LOOK_EVERY == _apply.LOOK_EVERY - 1:
                 await asyncio.sleep(0)
         shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
@@ -147,12 +150,10 @@ class JobWrites(ServiceBase):
         for one in wanted if self._replica.state.wide_active else ():
             if isinstance(one, Wanted):
                 await self._reach(one.name, context)
-        applying = _apply.Applying(
-            self._replica,
-            request.request_id,
-            sent_ms=min(context.request_time_ms, self._replica.clock.now_ms()),
-            timeout_s=context.timeout_s(),
-        )
+        namespaces = {namespace_of(one.name) for one in wanted if isinstance(one, Wanted)}
+        namespace = namespaces.pop() if len(namespaces) == 1 else ""
+        key = context.request_key(request.request_id, b"", self._replica.clock.now_ms(), namespace)
+        applying = _apply.Applying(self._replica, key, timeout_s=context.timeout_s())
         outcomes = await applying.apply(
             wanted, self._create_together, self._decide_applied, rounds=REPLANS_MAX
         )
@@ -171,6 +172,14 @@ class JobWrites(ServiceBase):
                 result.status.CopyFrom(status.to_status(outcome.refusal, status.ITEM_BYTES_MAX))
                 await asyncio.sleep(0)  # shortening many long errors must not delay heartbeats
         return response
+
+    def _permitted(self, one: Wanted | RequestError, context: CallContext) -> Wanted | RequestError:
+        if isinstance(one, Wanted):
+            try:
+                context.caller.require_job(self._replica.state.access, one.name, one.shape)
+            except RequestError as denial:
+                return denial
+        return one
 
     def _read(self, jobs: Iterable[job_pb2.Job]) -> Iterator[Wanted | RequestError]:
         for number, job in enumerate(jobs):

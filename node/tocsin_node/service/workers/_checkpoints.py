@@ -21,6 +21,8 @@ from tocsin_node.core.command import SaveCheckpoint
 from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.access.leases import screened
 
 OPEN_MAX = 10_000  # leases with a checkpoint that waits; a worker holds no more leases
 WRITE_ITEMS_MAX = 1_000  # checkpoints in one write
@@ -51,7 +53,9 @@ class Checkpoints:
         replica: Replica,
         send: Callable[[worker_pb2.CheckpointAcks], None],
         name: Callable[[], str],
+        caller: Caller,
     ) -> None:
+        self._caller = caller
         self._replica = replica
         self._send = send
         self._name = name
@@ -90,7 +94,8 @@ class Checkpoints:
 
     async def _write_next(self) -> None:
         batch = self._next()
-        commands = [SaveCheckpoint(*key, one.data) for key, one in batch.items()]
+        saves = [SaveCheckpoint(*key, one.data) for key, one in batch.items()]
+        commands = screened(self._replica.state, self._caller, saves)
         try:
             results = await self._replica.execute_many(commands)
         except RaftError as error:

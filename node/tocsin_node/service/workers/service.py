@@ -67,12 +67,17 @@ class WorkerService:
         position = decode_token(request.page_token, *parameters)
         name, _, instance = ("" if position is None else position[1]).partition(_BETWEEN)
         after = (name, instance)
-        workers = [
-            _proto_worker(each) for each in self.dispatcher.sessions.workers(after, size + 1)
-        ]
+        queues = context.caller.visible_queues(self.replica.state.access)
+        found = self.dispatcher.sessions.workers(after, size + 1 if queues is None else None)
+        if queues is not None:
+            found = [each for each in found if not queues.isdisjoint(each.queues)][: size + 1]
+        workers = [_proto_worker(each) for each in found]
         if request.with_lost:
             for worker_id, instance_id, busy in self.dispatcher.sessions.lost():
-                if (worker_id, instance_id) > after:
+                if (worker_id, instance_id) > after and (
+                    queues is None
+                    or any(map(context.caller.sees, self.dispatcher.holders.held_by(instance_id)))
+                ):
                     workers.append(
                         worker_pb2.Worker(
                             worker_id=worker_id, instance_id=instance_id, busy=busy, lost=True

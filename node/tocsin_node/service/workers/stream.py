@@ -28,6 +28,8 @@ from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
+from tocsin_node.service.access import leases as ownership
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
@@ -110,6 +112,7 @@ class SessionStream:
             service.replica,
             lambda acks: self._send(_Frame(checkpoint_acks=acks)),
             self._name,
+            context.caller,
         )
         self._cut_off: asyncio.TimerHandle | None = None
         self._was_cut = False
@@ -315,6 +318,10 @@ class SessionStream:
             raise refuse_field("msg", frame.WhichOneof("msg"), "hello as the first frame")
         service, hello = self._service, frame.hello
         session = session_of(hello, stream=self, now_ms=service.replica.clock.now_ms())
+        caller = self._context.caller
+        for queue in session.queues:
+            caller.require(Role.WORKER, queue)
+        session.instance_id = hello.instance_id = ownership.instance_id(caller, hello.instance_id)
         if hello.incarnation not in ("", service.replica.state.incarnation):
             # What it holds is of the cluster as it was before a restore: all of it is over.
             log.warning(
@@ -489,7 +496,8 @@ class SessionStream:
         """
         replica, leases = self._service.replica, self._service.leases
         limit_bytes = replica.config.limits.result_bytes
-        commands = commands_of(completions, result_bytes_max=limit_bytes)
+        reports = commands_of(completions, result_bytes_max=limit_bytes)
+        commands = ownership.screened(replica.state, self._context.caller, reports)
         releases = [command for command in commands if isinstance(command, Release)]
         leases.seal(releases)
         try:

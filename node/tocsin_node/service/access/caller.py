@@ -1,0 +1,111 @@
+"""An authenticated caller, and what its roles allow."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from tocsin_node.admission import Parent, RequestError, printable
+from tocsin_node.core.model import JobSpec, namespace_of
+from tocsin_node.core.store.access import Access, missing_grant
+
+ALL = "*"  # the scope that covers every namespace or queue
+
+
+class Role(StrEnum):
+    VIEWER = "viewer"
+    OPERATOR = "operator"
+    EDITOR = "editor"
+    WORKER = "worker"
+    MONITOR = "monitor"
+    BACKUP = "backup"
+    ADMIN = "admin"
+
+
+CLUSTER_ROLES = frozenset({Role.MONITOR, Role.BACKUP, Role.ADMIN})
+_INCLUDES: Mapping[Role, tuple[Role, ...]] = {
+    Role.OPERATOR: (Role.VIEWER,),
+    Role.EDITOR: (Role.VIEWER, Role.OPERATOR),
+    Role.ADMIN: tuple(Role),
+}
+
+
+@dataclass(frozen=True)
+class Caller:
+    """The identity behind a call, as of log index `index`."""
+
+    name: str
+    roles: tuple[str, ...]
+    token_id: str = ""
+    is_root_token: bool = False
+    index: int = field(default=0, compare=False)
+
+    @functools.cached_property
+    def scopes(self) -> Mapping[Role, frozenset[str]]:
+        """Where the caller holds each role, directly or through a stronger one."""
+        return _scopes(self.roles)
+
+    def has(self, role: Role, scope: str = ALL) -> bool:
+        scopes = self.scopes[role]
+        return ALL in scopes or scope in scopes
+
+    def require(self, role: Role, scope: str = ALL, purpose: str = "") -> None:
+        if not self.has(role, scope):
+            raise self.missing(role, scope, purpose)
+
+    def missing(self, role: Role, scope: str = "", purpose: str = "") -> RequestError:
+        """The denial that names the missing role."""
+        name = f"{role}:{printable(scope[:64])}" if scope not in ("", ALL) else str(role)
+        message = f"{self.name} needs the role {name} {purpose}".rstrip()
+        return RequestError("PERMISSION_DENIED", message, detail={"role": name})
+
+    @property
+    def sees_totals(self) -> bool:
+        """Whether counts may include every namespace."""
+        return self.has(Role.MONITOR) or self.has(Role.VIEWER)
+
+    def sees(self, name: str) -> bool:
+        """Whether the caller may read a namespace, or a job, run or calendar by its full name."""
+        return self.has(Role.VIEWER, namespace_of(name))
+
+    def narrow(self, parent: Parent, role: Role = Role.VIEWER) -> Parent:
+        """Restricts a list, watch or sweep to the namespaces where the caller has a role."""
+        return parent if self.has(role) else replace(parent, permitted=self.scopes[role])
+
+    def visible_queues(self, access: Access) -> frozenset[str] | None:
+        """The queues that the caller serves or that are granted to its namespaces; None for all."""
+        if self.sees_totals or self.has(Role.WORKER):
+            return None
+        granted = (access.policy(namespace).queues for namespace in self.scopes[Role.VIEWER])
+        return self.scopes[Role.WORKER].union(*granted)
+
+    def require_job(self, access: Access, name: str, spec: JobSpec) -> None:
+        """Checks that the caller may store this definition."""
+        self.require(Role.EDITOR, namespace_of(name))
+        for after in spec.after:
+            self.require(Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}")
+        if access.withholds(spec.queue, name):
+            granted = ", ".join(access.policy(namespace_of(name)).queues) or "none"
+            raise RequestError(
+                "PERMISSION_DENIED",
+                f"{missing_grant(spec.queue, name)} (granted: {granted}); choose a granted queue, "
+                "or ask an admin to run: "
+                f"tocsin access grant {namespace_of(name)} --queue {spec.queue}",
+                detail={"queue": spec.queue},
+            )
+
+
+ANONYMOUS = Caller("", (Role.ADMIN,))  # every caller of a cluster without `auth:`
+NOBODY = Caller("nobody", ())  # a caller that has not been authenticated yet
+
+
+@functools.lru_cache(maxsize=10_000)
+def _scopes(roles: tuple[str, ...]) -> Mapping[Role, frozenset[str]]:
+    found: dict[Role, set[str]] = {role: set() for role in Role}
+    for text in roles:
+        name, _, scope = text.partition(":")
+        for role in (Role(name), *_INCLUDES.get(Role(name), ())):
+            found[role].add(scope or ALL)
+    return {role: frozenset(scopes) for role, scopes in found.items()}

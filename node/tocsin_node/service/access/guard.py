@@ -1,0 +1,254 @@
+"""Authenticates and authorizes every call, and closes streams whose access has changed.
+
+A token that is valid in this node's own state passes without waiting. Anything else is decided by
+a confirmed leader, because a follower may not have applied a new token or role yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import replace
+from http import HTTPStatus
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import access_pb2
+from tocsin_node.admission import RequestError, printable
+from tocsin_node.core.command import RecordAction, RequestKey
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
+from tocsin_node.service.access.redaction import redact
+from tocsin_node.service.access.tokens import Verifier, bearer_hash, invalid_token
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method, Route
+from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
+
+TICK_S = 1.0
+OUT_OF_TOUCH_MS = 60_000  # without a leader, after which replicated tokens are not trusted
+FAILURES_PER_TICK_MAX = 20  # per address
+DENIALS_LOGGED_PER_TICK = 5
+STREAMS_MAX = 250  # per principal and method
+WORKER_STREAMS_MAX = 2_500  # a fleet shares one principal
+TARGET_LENGTH_MAX = 256
+
+_STATUS = "ClusterService/GetStatus"
+_ASK_LEADER = replace(METHODS[PATH_PREFIX + "AccessService/WhoAmI"], route=Route.LEADER)
+
+log = logging.getLogger(__name__)
+
+
+class Guard:
+    """Access control for one node.
+
+    Args:
+        admins: hashes of the root tokens; None if the cluster file has no `auth:`.
+    """
+
+    def __init__(
+        self, replica: Replica, leadership: LeaderStatus, router: Router, admins: Iterable[str] | None
+    ) -> None:
+        self._replica = replica
+        self._leadership = leadership
+        self._router = router
+        self._configured = admins is not None
+        self._verifier = Verifier(admins or ())
+        self._touch_ms: int | None = None  # elapsed time of the last contact with a leader
+        self._tick_time_ms = 0  # cluster time, for other threads
+        self._failures = Counter[str]()  # in this tick, by address
+        self._denials = 0  # in this tick
+        self._streams: dict[asyncio.Timeout, CallContext] = {}
+        self._stream_counts = Counter[tuple[str, str]]()
+        self._timer: asyncio.TimerHandle | None = None
+        replica.subscribe(self._on_changes)
+
+    def start(self) -> None:
+        if self._configured:
+            self._tick()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def set_admins(self, hashes: Iterable[str]) -> None:
+        """Replaces the root tokens. The sessions and streams of a removed one end."""
+        self._verifier = Verifier(hashes)
+        self._check_streams()
+
+    async def authenticate(self, method: Method, context: CallContext) -> None:
+        """Sets `context.caller`. Runs before the request is decoded."""
+        if not self._configured:
+            if self._replica.state.access.enabled:
+                raise RequestError(
+                    "AUTH_NOT_CONFIGURED",
+                    f"the cluster requires authentication, but the cluster file of node "
+                    f"{self._leadership.node_id} has no auth section; update it and restart",
+                )
+            context.caller = ANONYMOUS
+            return
+        sha256 = bearer_hash(context.authorization)
+        if not sha256:
+            raise RequestError(
+                "UNAUTHENTICATED",
+                "this cluster requires a token; set TOCSIN_CREDENTIALS to a credential file",
+            )
+        caller = self._local_caller(sha256)
+        if caller is not None and method.name != _STATUS and not self._trusts(caller):
+            caller = await self._ask_leader(context)
+        elif caller is None or not method.permission.admits(caller):
+            caller = await self._second_opinion(method, caller, context)
+        context.caller, context.action = caller, method.name.partition("/")[2]
+
+    def authorize(self, method: Method, request: Message | None, context: CallContext) -> None:
+        """Checks the method's permission. A bidirectional stream has no request."""
+        caller, permission = context.caller, method.permission
+        if caller is ANONYMOUS:
+            return
+        namespaces = [] if request is None else sorted(set(permission.namespaces(request)))
+        for namespace in namespaces:
+            caller.require(permission.roles[0], namespace)
+        if not permission.admits(caller):
+            raise caller.missing(permission.roles[0])
+        context.namespace = namespaces[0] if len(namespaces) == 1 else ""
+        if Role.BACKUP in permission.roles:
+            log.info("%s requested a backup with token %s", caller.name, caller.token_id)
+
+    def protect(self, method: Method, handler: UnaryHandler) -> UnaryHandler:
+        """Wraps a unary handler, so that the node that runs it also checks the permission."""
+        if not self._configured:
+            return handler
+        target_of = method.permission.target
+
+        async def protected(request: Message, context: CallContext) -> Message:
+            self.authorize(method, request, context)
+            if target_of is not None and self._replica.state.access.enabled:
+                target = printable(target_of(request)[:TARGET_LENGTH_MAX])
+                record = RecordAction(RequestKey("", b"", actor=context.actor()), target)
+                await self._replica.execute(record, timeout=context.timeout_s(), reserved=True)
+            response = await handler(request, context)
+            redact(response, context.caller)
+            return response
+
+        return protected
+
+    @contextlib.asynccontextmanager
+    async def stream(self, method: Method, context: CallContext) -> AsyncIterator[None]:
+        """Counts a stream, and interrupts it when the caller's token or roles change."""
+        key = context.caller.name, method.name
+        most = WORKER_STREAMS_MAX if Role.WORKER in method.permission.roles else STREAMS_MAX
+        if self._configured and self._stream_counts[key] >= most:
+            message = f"{key[0]} has reached its limit of {most} {context.action} streams"
+            raise RequestError("OVERLOADED", message)
+        self._stream_counts[key] += 1
+        interrupt = asyncio.timeout(None)
+        try:
+            async with interrupt:
+                self._streams[interrupt] = context
+                yield
+        except TimeoutError:
+            if not interrupt.expired():
+                raise
+            message = "the stream's token or roles changed, or cannot be confirmed; reconnect"
+            raise RequestError("ACCESS_CHANGED", message) from None
+        finally:
+            self._streams.pop(interrupt, None)
+            self._stream_counts[key] -= 1
+            if not self._stream_counts[key]:
+                del self._stream_counts[key]
+
+    def note_error(self, method: Method, error: RequestError, context: CallContext) -> None:
+        """Logs denials, at a bounded rate."""
+        if error.reason in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
+            self._denials += 1
+            if self._denials <= DENIALS_LOGGED_PER_TICK:
+                log.warning("denied %s from %s: %s", method.name, context.peer(), error.message)
+
+    def metrics_status(self, authorization: str) -> HTTPStatus:
+        """Decides a request for /metrics from local state. Any thread may call this."""
+        sha256 = bearer_hash(authorization)
+        caller = self._verifier.caller(self._replica.state, sha256, self._tick_time_ms)
+        if caller is None:
+            return HTTPStatus.UNAUTHORIZED
+        return HTTPStatus.OK if caller.has(Role.MONITOR) else HTTPStatus.FORBIDDEN
+
+    def _local_caller(self, sha256: str) -> Caller | None:
+        return self._verifier.caller(self._replica.state, sha256, self._replica.clock.now_ms())
+
+    def _trusts(self, caller: Caller) -> bool:
+        """Whether the local state is recent enough to vouch for a caller."""
+        if caller.is_root_token:
+            return True
+        now_ms = self._replica.clock.elapsed_ms()
+        recent = self._touch_ms is not None and now_ms - self._touch_ms < OUT_OF_TOUCH_MS
+        return recent or self._note_touch()
+
+    def _note_touch(self) -> bool:
+        leadership = self._leadership
+        in_touch = leadership.leader_id is not None and self._replica.state.term == leadership.term
+        if in_touch:
+            self._touch_ms = self._replica.clock.elapsed_ms()
+        return in_touch
+
+    async def _second_opinion(self, method: Method, local: Caller | None, context: CallContext) -> Caller:
+        """Asks the leader about a call that the local state would reject, within a budget."""
+        address, failures = context.peer(), self._failures
+        if failures[address] >= FAILURES_PER_TICK_MAX:
+            if local is not None:
+                return local
+            raise RequestError("OVERLOADED", "too many invalid tokens from this address")
+        failures[address] += 1
+        caller = await self._ask_leader(context)
+        if method.permission.admits(caller):
+            failures[address] -= 1
+        return caller
+
+    async def _ask_leader(self, context: CallContext) -> Caller:
+        async def confirm(request: Message, context: CallContext) -> Message:
+            await self._replica.engine.read_barrier(timeout=context.timeout_s())
+            return request
+
+        answer = await self._router.route(_ASK_LEADER, confirm, access_pb2.WhoAmIRequest(), context)
+        if isinstance(answer, bytes):
+            said = access_pb2.WhoAmIResponse.FromString(answer)
+            roles = tuple(said.principal.roles)
+            return Caller(said.principal.name, roles, said.token_id, index=said.applied_index)
+        sha256 = bearer_hash(context.authorization)
+        if (caller := self._local_caller(sha256)) is None:
+            raise invalid_token(self._replica.state, sha256, self._replica.clock.now_ms())
+        return caller
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+        if self._denials > DENIALS_LOGGED_PER_TICK:
+            log.warning("denied %d more calls", self._denials - DENIALS_LOGGED_PER_TICK)
+        self._failures, self._denials = Counter(), 0
+        self._tick_time_ms = self._replica.clock.now_ms()
+        self._note_touch()
+        self._check_streams()
+
+    def _on_changes(self, changes: Changes) -> None:
+        if changes.restored or changes.state.access.changed_index == changes.index:
+            self._check_streams()
+
+    def _check_streams(self) -> None:
+        verdicts: dict[tuple[str, tuple[str, ...], int], bool] = {}  # a fleet shares one token
+        for interrupt, context in list(self._streams.items()):
+            key = context.authorization, context.caller.roles, context.caller.index
+            if key not in verdicts:
+                verdicts[key] = self._is_unchanged(context)
+            if not verdicts[key]:
+                del self._streams[interrupt]
+                interrupt.reschedule(0)
+
+    def _is_unchanged(self, context: CallContext) -> bool:
+        state, caller = self._replica.state, context.caller
+        if not self._configured:
+            return not state.access.enabled
+        if not self._trusts(caller):
+            return False
+        if state.index < caller.index:  # the leader vouched for it, and this node is behind
+            return True
+        return self._local_caller(bearer_hash(context.authorization)) == caller

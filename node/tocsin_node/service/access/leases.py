@@ -1,0 +1,78 @@
+"""Ties leases and fences to principals. A fencing token is public, so it proves nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from tocsin_node.admission import RequestError
+from tocsin_node.core.batch import Successes
+from tocsin_node.core.command import Complete, Release, SaveCheckpoint
+from tocsin_node.core.model import namespace_of
+from tocsin_node.core.store.state import State
+from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
+
+_Report = TypeVar("_Report", bound=Complete | Release | SaveCheckpoint | Successes)
+
+
+def instance_id(caller: Caller, chosen: str) -> str:
+    """Prefixes a worker's own id, so that it cannot take over another principal's session."""
+    return chosen if caller is ANONYMOUS else f"{caller.name}/{chosen}"
+
+
+def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
+    """Whether a lease is the caller's, or is over and belonged to a queue that it serves."""
+    run = state.runs.get(name)
+    if run is None or token > state.index:  # a guessed token might be granted in the meantime
+        return False
+    lease = run.stage.lease
+    if lease is not None and lease.token == token:
+        return lease.instance_id.startswith(f"{caller.name}/")
+    return caller.has(Role.WORKER, state.queue_of(run))
+
+
+def screened(state: State, caller: Caller, reports: Sequence[_Report]) -> Sequence[_Report]:
+    """Blanks the run in each report that the caller may not make, which yields RUN_NOT_FOUND."""
+    if caller is ANONYMOUS:
+        return reports
+    kept: list[_Report] = []
+    for report in reports:
+        if isinstance(report, Successes):
+            pairs = zip(report.runs, report.tokens, strict=True)
+            runs = [run if may_report(state, caller, run, token) else "" for run, token in pairs]
+            kept.append(replace(report, runs=runs))
+        elif may_report(state, caller, report.run, report.token):
+            kept.append(report)
+        else:
+            kept.append(replace(report, run=""))
+    return kept
+
+
+def require_advance(state: State, caller: Caller, run: str, token: int, resource: str) -> None:
+    """Checks that the caller may advance a fence with this lease."""
+    if caller is ANONYMOUS:
+        return
+    if not may_report(state, caller, run, token):
+        message = f"the lease on {run} has ended or does not belong to {caller.name}"
+        raise RequestError("FENCED", message)
+    namespace = namespace_of(run)
+    if not state.access.policy(namespace).allows_fence(resource):
+        raise RequestError(
+            "PERMISSION_DENIED",
+            f"fence {resource} is not granted to namespace {namespace}; use a name that begins "
+            f"with {namespace}/, or ask an admin to grant a fence prefix",
+        )
+
+
+def require_fence_read(state: State, caller: Caller, resource: str) -> None:
+    """A fence is visible to the viewers and workers of every namespace that may advance it."""
+    if caller.has(Role.VIEWER):
+        return
+    for policy in (state.access.policy(namespace_of(resource)), *state.access.namespaces.values()):
+        if policy.allows_fence(resource) and (
+            caller.sees(policy.name) or any(caller.has(Role.WORKER, queue) for queue in policy.queues)
+        ):
+            return
+    raise caller.missing(Role.VIEWER, purpose=f"in a namespace that may use fence {resource}")

@@ -1,0 +1,98 @@
+"""The kinds of permission that a row of the method table can require."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
+from tocsin_node.service.access.caller import Caller, Role
+
+Namespaces = Callable[[Any], Iterable[str]]
+
+
+@dataclass(frozen=True, slots=True)
+class Permission:
+    """What a caller needs for one RPC.
+
+    Attributes:
+        roles: the caller must hold one of these somewhere. Empty: any valid token will do.
+        namespaces: finds those that a request names; the first role is required in each. For
+            lists, batches and streams, the handler must also check every item.
+        target: for a call whose handler proposes no command with a request key, names what it
+            acts on. The call is then added to the administrative access log before it runs.
+    """
+
+    roles: tuple[Role, ...]
+    namespaces: Namespaces = lambda request: ()
+    target: Callable[[Any], str] | None = None
+
+    def admits(self, caller: Caller) -> bool:
+        """The part of the check that does not need the request."""
+        return not self.roles or any(caller.scopes[role] for role in self.roles)
+
+
+ANY_TOKEN = Permission(())
+ADMIN = Permission((Role.ADMIN,))
+MONITOR = Permission((Role.MONITOR,))
+BACKUP = Permission((Role.BACKUP,))
+
+
+def viewer(namespaces: Namespaces) -> Permission:
+    return Permission((Role.VIEWER,), namespaces)
+
+
+def operator(namespaces: Namespaces) -> Permission:
+    return Permission((Role.OPERATOR,), namespaces)
+
+
+def editor(namespaces: Namespaces) -> Permission:
+    return Permission((Role.EDITOR,), namespaces)
+
+
+def per_item(*roles: Role) -> Permission:
+    """The handler checks each item against `context.caller`."""
+    return Permission(roles)
+
+
+def recorded_admin(target: Callable[[Any], str] = lambda request: "") -> Permission:
+    return Permission((Role.ADMIN,), target=target)
+
+
+def of_name(request: Any) -> list[str]:
+    return _namespaces([request.name])
+
+
+def of_job(request: Any) -> list[str]:
+    return _namespaces([request.job.name])
+
+
+def of_calendar(request: Any) -> list[str]:
+    return _namespaces([request.calendar.name])
+
+
+def of_preview(request: Any) -> list[str]:
+    return _namespaces([request.name, *request.exclusions])
+
+
+def of_run(request: Any) -> list[str]:
+    return _namespaces([request.name], slashes=2)
+
+
+def of_runs(request: Any) -> list[str]:
+    return _namespaces(request.names, slashes=2) + of_parent(request)
+
+
+def of_parent(request: Any) -> list[str]:
+    """Without a parent, the handler restricts its results with `Caller.narrow`."""
+    return [namespace_of(request.parent)] if request.parent else []
+
+
+def _namespaces(names: Iterable[str], slashes: int = 1) -> list[str]:
+    """A name with fewer slashes than a full one is in the default namespace."""
+    return [
+        namespace_of(name) if name.count("/") >= slashes else DEFAULT_NAMESPACE
+        for name in names
+        if name
+    ]

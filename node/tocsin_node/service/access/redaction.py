@@ -1,0 +1,43 @@
+"""Removes payloads and output from responses, wherever the caller is only a viewer."""
+
+from __future__ import annotations
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.core.model import namespace_of
+from tocsin_node.service.access.caller import Caller, Role
+
+
+def redact(response: Message, caller: Caller) -> None:
+    """Changes the response in place. Finds jobs and runs at any depth, so new RPCs are covered."""
+    if not caller.has(Role.OPERATOR) and caller.scopes[Role.VIEWER] != caller.scopes[Role.OPERATOR]:
+        _walk(response, caller)
+
+
+def _walk(message: object, caller: Caller) -> None:
+    if isinstance(message, job_pb2.Job):
+        if not caller.has(Role.OPERATOR, namespace_of(message.name)):
+            message.ClearField("payload")
+    elif isinstance(message, run_pb2.Run):
+        if not caller.has(Role.OPERATOR, namespace_of(message.name)):
+            _redact_run(message)
+    elif isinstance(message, job_pb2.Explanation):
+        if not caller.has(Role.OPERATOR, namespace_of(message.run)):
+            for step in message.steps:
+                if step.kind == "attempt":
+                    step.text = step.text.partition(": ")[0]
+    elif isinstance(message, Message):
+        for field, value in message.ListFields():
+            if field.message_type is not None:
+                for item in [value] if isinstance(value, Message) else value:
+                    _walk(item, caller)
+
+
+def _redact_run(run: run_pb2.Run) -> None:
+    run.ClearField("result")
+    if run.HasField("event"):
+        run.event.ClearField("error_message")
+    for attempt in run.attempts:
+        if attempt.HasField("error"):
+            attempt.error.ClearField("message")

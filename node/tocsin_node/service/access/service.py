@@ -1,0 +1,210 @@
+"""AccessService: manages principals, tokens and grants, and reads the access log."""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left, bisect_right
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from itertools import islice
+from operator import attrgetter
+from typing import Any
+
+from tocsin.v1 import access_pb2
+from tocsin_node import admission
+from tocsin_node.admission import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, RequestError, Violations
+from tocsin_node.core import command as commands
+from tocsin_node.core.access import TOKEN_ID_LENGTH, AccessEvent, Token
+from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
+from tocsin_node.core.rules import access as rules
+from tocsin_node.replica import Replica
+from tocsin_node.service import _convert, status
+from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service.access import _messages
+from tocsin_node.service.access.caller import ALL, ANONYMOUS, Role
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+
+_sequence = attrgetter("sequence")
+
+
+class AccessService(ServiceBase):
+    """Grants and quotas can be stored before `auth:` is enabled; tokens cannot."""
+
+    def __init__(self, replica: Replica, slices: Slices) -> None:
+        super().__init__(replica)
+        self._slices = slices
+
+    async def WhoAmI(  # noqa: N802
+        self, request: access_pb2.WhoAmIRequest, context: CallContext
+    ) -> access_pb2.WhoAmIResponse:
+        state, caller = self._replica.state, context.caller
+        policies = map(state.access.policy, sorted(caller.scopes[Role.VIEWER] - {ALL}))
+        response = access_pb2.WhoAmIResponse(
+            principal=access_pb2.Principal(name=caller.name, roles=caller.roles),
+            token_id=caller.token_id,
+            namespaces=map(_messages.namespace_proto, policies),
+            applied_index=state.index,
+        )
+        if (token := self._own_token(context)) is not None:
+            _convert.put_time(response.expire_time, token.expire_time_ms or None)
+        return response
+
+    async def ApplyAccess(  # noqa: N802
+        self, request: access_pb2.ApplyAccessRequest, context: CallContext
+    ) -> access_pb2.ApplyAccessResponse:
+        faults = Violations()
+        body = (*_messages.read_policy(request, faults), request.merge, request.prune)
+        key = self._key(context, "ApplyAccess", request.request_id, faults, *body)
+        faults.refuse_if_any()
+        if request.tokens:
+            _require_auth(context)
+        command = commands.ApplyAccess(key, *body)
+        if not request.validate_only:
+            return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
+        await self._fresh(False, context)
+        if (rejected := rules.cannot_apply(self._replica.state, command)) is not None:
+            raise status.of_rejected(rejected)
+        changes = rules.plan(self._replica.state, command)
+        return access_pb2.ApplyAccessResponse(changes=[change.text for change in changes])
+
+    async def ListAccess(  # noqa: N802
+        self, request: access_pb2.ListAccessRequest, context: CallContext
+    ) -> access_pb2.ListAccessResponse:
+        faults = Violations()
+        size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_MAX, most=PAGE_SIZE_MAX)
+        faults.refuse_if_any()
+        position = decode_token(request.page_token, "ListAccess") or (0, "")
+        await self._fresh(False, context)
+        access, now_ms = self._replica.state.access, self._replica.clock.now_ms()
+        response, page = access_pb2.ListAccessResponse(), Page(size)
+        policies = {DEFAULT_NAMESPACE: access.policy(DEFAULT_NAMESPACE), **access.namespaces}
+        tables: tuple[tuple[dict[str, Any], Any, Any], ...] = (
+            (policies, response.namespaces, _messages.namespace_proto),
+            (access.principals, response.principals, lambda each: access_pb2.Principal(name=each.name, roles=each.roles)),
+            (access.tokens, response.tokens, lambda each: _messages.token_proto(each, now_ms)),
+        )
+        for number, (records, listed, convert) in enumerate(tables):
+            for name in heapq.nsmallest(size + 1, [key for key in records if (number, key) > position]):
+                proto = convert(records[name])
+                if not page.takes(proto.ByteSize()):
+                    response.next_page_token = encode_token(position, "ListAccess")
+                    return response
+                listed.append(proto)
+                position = number, name
+        return response
+
+    async def PlanAccess(  # noqa: N802
+        self, request: access_pb2.PlanAccessRequest, context: CallContext
+    ) -> access_pb2.PlanAccessResponse:
+        await self._fresh(False, context)
+        state, pace = self._replica.state, self._slices.begin()
+        queues: defaultdict[str, set[str]] = defaultdict(set)
+        fences: defaultdict[str, set[str]] = defaultdict(set)
+        for at, name in enumerate([*state.jobs, *state.unfinished(), *state.fences]):
+            if at % LOOK_EVERY == 0:
+                await pace.look()
+            if (job := state.job(name)) is not None:
+                queues[namespace_of(name)].add(job.template.queue)
+            if (run := state.runs.get(name)) is not None:
+                queues[namespace_of(name)].add(state.queue_of(run))
+            if (fence := state.fence(name)) is not None:
+                fences[namespace_of(fence.run)].add(name)
+        response = access_pb2.PlanAccessResponse()
+        for namespace in sorted({*queues, *fences}):
+            policy = state.access.policy(namespace)
+            proto = _messages.namespace_proto(policy)
+            proto.queues.extend(sorted(queues[namespace].difference(policy.queues)))
+            missing = {name for name in fences[namespace] if not policy.allows_fence(name)}
+            proto.fence_prefixes.extend(_prefixes(missing))
+            if proto != _messages.namespace_proto(policy):
+                response.namespaces.append(proto)
+        return response
+
+    async def RevokeToken(  # noqa: N802
+        self, request: access_pb2.RevokeTokenRequest, context: CallContext
+    ) -> access_pb2.RevokeTokenResponse:
+        faults = Violations()
+        token_id = _messages.hexadecimal(request.id, TOKEN_ID_LENGTH, "id", faults)
+        key = self._key(context, "RevokeToken", request.request_id, faults, token_id)
+        faults.refuse_if_any()
+        token = await self._execute(commands.RevokeToken(key, token_id), context)
+        return access_pb2.RevokeTokenResponse(token=self._shown(token))
+
+    async def OpenSession(  # noqa: N802
+        self, request: access_pb2.OpenSessionRequest, context: CallContext
+    ) -> access_pb2.OpenSessionResponse:
+        faults = Violations()
+        sha256 = _messages.hexadecimal(request.sha256, 64, "sha256", faults)
+        faults.refuse_if_any()
+        _require_auth(context)
+        if self._is_session(context):
+            raise RequestError("PERMISSION_DENIED", "a session cannot open another session")
+        child = Token(sha256, context.caller.name, parent=context.caller.token_id)
+        key = commands.RequestKey("", b"", actor=context.actor())
+        token = await self._execute(commands.OpenSession(key, child), context)
+        return access_pb2.OpenSessionResponse(token=self._shown(token))
+
+    async def CloseSession(  # noqa: N802
+        self, request: access_pb2.CloseSessionRequest, context: CallContext
+    ) -> access_pb2.CloseSessionResponse:
+        _require_auth(context)
+        if not self._is_session(context):
+            raise RequestError("TOKEN_NOT_FOUND", "the caller's token is not a session")
+        key = commands.RequestKey("", b"", actor=context.actor())
+        await self._execute(commands.CloseSession(key, context.caller.token_id), context)
+        return access_pb2.CloseSessionResponse()
+
+    async def ListAccessEvents(  # noqa: N802
+        self, request: access_pb2.ListAccessEventsRequest, context: CallContext
+    ) -> access_pb2.ListAccessEventsResponse:
+        faults = Violations()
+        size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_DEFAULT, most=PAGE_SIZE_MAX)
+        if request.after_sequence < 0:
+            faults.expected("after_sequence", request.after_sequence, "0, or a sequence number")
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        access = self._replica.state.access
+        logs = [_following(access.admin_events, request)]
+        if not request.administrative_only:
+            logs.append(_following(access.other_events, request))
+        response, page = access_pb2.ListAccessEventsResponse(), Page(size)
+        for event in heapq.merge(*logs, key=_sequence, reverse=request.newest_first):
+            proto = _messages.event_proto(event)
+            if not page.takes(proto.ByteSize()):
+                break
+            response.events.append(proto)
+        return response
+
+    def _own_token(self, context: CallContext) -> Token | None:
+        caller = context.caller
+        return None if caller.is_root_token else self._replica.state.access.tokens.get(caller.token_id)
+
+    def _is_session(self, context: CallContext) -> bool:
+        token = self._own_token(context)
+        return token is not None and bool(token.parent)
+
+    def _shown(self, token: Token) -> access_pb2.Token:
+        return _messages.token_proto(token, self._replica.clock.now_ms())
+
+
+def _require_auth(context: CallContext) -> None:
+    if context.caller is ANONYMOUS:
+        raise RequestError("AUTH_DISABLED", "tokens need an auth section in the cluster file")
+
+
+def _prefixes(names: set[str]) -> list[str]:
+    """The names themselves, or shorter prefixes of them if a policy cannot hold so many."""
+    length = max(map(len, names), default=0)
+    while len(names) > _messages.LIST_MAX // 2:
+        length -= 1
+        names = {name[:length] for name in names}
+    return sorted(names)
+
+
+def _following(events: deque[AccessEvent], request: access_pb2.ListAccessEventsRequest) -> Iterator[AccessEvent]:
+    after = request.after_sequence
+    if not request.newest_first:
+        return islice(events, bisect_right(events, after, key=_sequence), None)
+    seen = len(events) - bisect_left(events, after, key=_sequence) if after else 0
+    return islice(reversed(events), seen, None)

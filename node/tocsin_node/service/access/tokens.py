@@ -1,0 +1,50 @@
+"""Checks tokens against this node's cluster file and its copy of the replicated state."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+from tocsin_node.admission import RequestError
+from tocsin_node.core.access import ROOT, TOKEN_ID_LENGTH
+from tocsin_node.core.store.state import State
+from tocsin_node.service.access.caller import Caller, Role
+
+
+def bearer_hash(authorization: str) -> str:
+    """The SHA-256 of the token in an Authorization header, or "" if it has none."""
+    scheme, _, token = authorization.partition(" ")
+    if scheme.lower() != "bearer" or not token.strip():
+        return ""
+    return hashlib.sha256(token.strip().encode(errors="replace")).hexdigest()
+
+
+class Verifier:
+    """Maps token hashes to callers. Comparing hashes needs no constant-time comparison."""
+
+    def __init__(self, admins: Iterable[str]) -> None:
+        self._admins = {sha256[:TOKEN_ID_LENGTH]: sha256 for sha256 in admins}
+
+    def caller(self, state: State, sha256: str, now_ms: int) -> Caller | None:
+        token_id = sha256[:TOKEN_ID_LENGTH]
+        if self._admins.get(token_id) == sha256:
+            return Caller(ROOT, (Role.ADMIN,), token_id, is_root_token=True)
+        token = state.access.tokens.get(token_id)
+        if token is None or token.sha256 != sha256 or token.status(now_ms) != "active":
+            return None
+        if token.principal == ROOT:
+            return Caller(ROOT, (Role.ADMIN,), token_id) if token.parent in self._admins else None
+        principal = state.access.principals.get(token.principal)
+        return None if principal is None else Caller(principal.name, principal.roles, token_id)
+
+
+def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:
+    """Explains why `Verifier.caller` returned None."""
+    token = state.access.tokens.get(sha256[:TOKEN_ID_LENGTH])
+    if token is None or token.sha256 != sha256:
+        return RequestError("UNAUTHENTICATED", "the token is not known to this cluster")
+    why = {
+        "expired": "has expired",
+        "suspended": "was suspended by a restore; an admin must run tocsin access apply",
+    }.get(token.status(now_ms), "was revoked")
+    return RequestError("UNAUTHENTICATED", f"token {token.id} of {token.principal} {why}")
