@@ -16,7 +16,6 @@ from typing import Any
 import grpc
 
 from tocsin._transport.addresses import is_loopback, split_address
-from tocsin._transport.credentials import token_hash
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
@@ -37,6 +36,7 @@ from tocsin_node.raft.engine import (
 from tocsin_node.reloading import NodeCertificates, Reloaded, RootAdmins
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
+from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
@@ -103,7 +103,12 @@ class Server:
             self._forwarder.forward,
             cluster_id=config.cluster_id,
         )
-        self.interceptor = RoutingInterceptor(router)
+        admins = self.root_admins
+        self.guard = Guard(
+            group.replica, group.leadership, router, admins.hashes if config.auth else None
+        )
+        admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
+        self.interceptor = RoutingInterceptor(router, self.guard)
         address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None
@@ -137,6 +142,7 @@ class Server:
             await self.group.engine.stop()
             raise
         self.group.leadership.start()
+        self.guard.start()
         self._poll("certificate", certificates)
         if self.config.auth is not None:
             self._poll("root_admins", self.root_admins)
@@ -145,6 +151,7 @@ class Server:
         """Stops the node; calls under way get a moment to finish."""
         for task in self._polling:
             task.cancel()
+        self.guard.stop()
         await self.health.shut_down()
         if self.metrics is not None:
             await self.metrics.stop()
@@ -184,7 +191,7 @@ class Server:
         address = self.node.listen_address("http")
         protection = None
         if not (is_loopback(address) and is_loopback(self.node.advertised["http"])):
-            protection = Protection(lambda: certificates.current.https, self._metrics_status)
+            protection = Protection(lambda: certificates.current.https, self.guard.metrics_status)
         try:
             metrics.start(protection)
         except OSError as error:
@@ -192,10 +199,6 @@ class Server:
             raise kind(
                 f"metrics address {address} of node {self.node.id} cannot be used: {error.strerror}"
             ) from error
-
-    def _metrics_status(self, authorization: str) -> int:
-        digest = token_hash(authorization.removeprefix("Bearer "))
-        return 200 if digest in self.root_admins.hashes else 401
 
     def _poll(self, alarm_kind: str, files: Reloaded[Any]) -> None:
         self.group.replica.alarms.add(alarm_kind, files.alarms)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -15,6 +16,7 @@ from tests.support.api import (
     DEADLINE_S,
     Cluster,
     Stubs,
+    config,
     create,
     free_address,
     job,
@@ -30,7 +32,10 @@ from tocsin_node.api.metadata import (
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
 )
+from tocsin_node.clock import ClusterClock, HostClock
 from tocsin_node.raft.engine import NotLeader
+from tocsin_node.replica import Replica
+from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.routing import Router
 
 # -- three nodes -----------------------------------------------------------------------------------
@@ -186,7 +191,9 @@ async def edge(
 
     forwarder = Forwarder("n1")
     addresses = {"n1": "127.0.0.1:1", "n2": leader_address}
-    own = RoutingInterceptor(Router(standing, addresses, forwarder.forward))
+    router = Router(standing, addresses, forwarder.forward)
+    replica = Replica(config(Path("unused")), ClusterClock(HostClock()))
+    own = RoutingInterceptor(router, Guard(replica, standing, router, None))
     async with serving(answer or unexpected, own) as address:
         stubs = Stubs(address)
         try:

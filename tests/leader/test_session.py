@@ -16,6 +16,7 @@ from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, RunState
+from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.routing import Router
 from tocsin_node.service.workers import stream as api_worker
 from tocsin_node.service.workers.stream import BATCHES_IN_FLIGHT_MAX, FRAMES_MAX
@@ -751,7 +752,8 @@ async def test_a_session_over_grpc_works_and_is_cut_off_when_the_worker_does_not
     async with Node() as node:
         forwarder = Forwarder("n1")
         router = Router(Standing(node), node.replica.config.api_addresses(), forwarder.forward)
-        server = grpc.aio.server(interceptors=[RoutingInterceptor(router)])
+        guard = Guard(node.replica, Standing(node), router, None)
+        server = grpc.aio.server(interceptors=[RoutingInterceptor(router, guard)])
         worker_pb2_grpc.add_WorkerServiceServicer_to_server(node.service, server)
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()

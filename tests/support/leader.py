@@ -46,6 +46,7 @@ from tocsin_node.raft.engine import Engine, NotLeader, OutcomeUnknown, PeerStatu
 from tocsin_node.raft.errors import DiskFull
 from tocsin_node.raft.members import Members
 from tocsin_node.replica import Replica
+from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.workers.service import WorkerService
 
 T0_MS = 1_800_000_000_000  # a whole second
@@ -310,6 +311,8 @@ class Node:
 
 class FakeContext:
     """The writing side of a call; a reader that stops reading is `blocked`."""
+
+    caller = ANONYMOUS
 
     def __init__(self) -> None:
         self.frames: deque[worker_pb2.SessionResponse] = deque()

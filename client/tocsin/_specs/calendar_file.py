@@ -6,8 +6,9 @@ nodes to say.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
+from tocsin._specs.tree import as_list, as_text, check_keys
 from tocsin._strict_yaml import Tree, join, read, shown
 from tocsin.calendar import Calendar, CalendarDates, CalendarWindow, Weekday
 from tocsin.errors import ConfigError
@@ -45,31 +46,31 @@ def read_calendar(text: str, source: str = "the file") -> Calendar:
 
 
 def _calendar(tree: Mapping[str, Tree], faults: list[str]) -> Calendar:
-    _known_keys(tree, _KEYS, "", faults)
-    name = _text(tree.get("name"), "name", faults)
+    check_keys(tree, _KEYS, "", faults)
+    name = as_text(tree.get("name"), "name", faults)
     if not name:
         faults.append("name: got nothing, expected namespace/calendar")
     return Calendar(
         name=name,
-        time_zone=_text(tree.get("time_zone"), "time_zone", faults),
-        description=_text(tree.get("description"), "description", faults),
+        time_zone=as_text(tree.get("time_zone"), "time_zone", faults),
+        description=as_text(tree.get("description"), "description", faults),
         dates=tuple(
             _dates(item, join("dates", number), faults)
-            for number, item in enumerate(_items(tree.get("dates"), "dates", faults))
+            for number, item in enumerate(as_list(tree.get("dates"), "dates", faults))
         ),
         windows=tuple(
             _window(item, join("weekly", number), faults)
-            for number, item in enumerate(_items(tree.get("weekly"), "weekly", faults))
+            for number, item in enumerate(as_list(tree.get("weekly"), "weekly", faults))
         ),
         crons=tuple(
-            _text(item, join("cron", number), faults)
-            for number, item in enumerate(_items(tree.get("cron"), "cron", faults))
+            as_text(item, join("cron", number), faults)
+            for number, item in enumerate(as_list(tree.get("cron"), "cron", faults))
         ),
     )
 
 
 def _dates(item: Tree, path: str, faults: list[str]) -> CalendarDates:
-    first, _, last = _text(item, path, faults).partition(" to ")
+    first, _, last = as_text(item, path, faults).partition(" to ")
     return CalendarDates(first.strip(), last.strip())
 
 
@@ -77,16 +78,16 @@ def _window(item: Tree, path: str, faults: list[str]) -> CalendarWindow:
     if not isinstance(item, dict):
         faults.append(f"{path}: got {shown(item)}, expected a mapping such as {{days: SAT-SUN}}")
         return CalendarWindow(())
-    _known_keys(item, ("days", "from", "to"), path, faults)
+    check_keys(item, ("days", "from", "to"), path, faults)
     where = join(path, "days")
     days: list[Weekday] = []
-    for number, part in enumerate(_items(item.get("days"), where, faults)):
-        text = _text(part, join(where, number), faults)
+    for number, part in enumerate(as_list(item.get("days"), where, faults)):
+        text = as_text(part, join(where, number), faults)
         days += _days(text, where, faults)
     return CalendarWindow(
         days,
-        _text(item.get("from"), join(path, "from"), faults) or "00:00",
-        _text(item.get("to"), join(path, "to"), faults) or "24:00",
+        as_text(item.get("from"), join(path, "from"), faults) or "00:00",
+        as_text(item.get("to"), join(path, "to"), faults) or "24:00",
     )
 
 
@@ -99,30 +100,3 @@ def _days(text: str, path: str, faults: list[str]) -> list[Weekday]:
     begin = _WEEK.index(_SHORT[first])
     length = (_WEEK.index(_SHORT[last]) - begin) % 7 if dash else 0
     return [_WEEK[(begin + number) % 7] for number in range(length + 1)]
-
-
-def _items(value: Tree, path: str, faults: list[str]) -> list[Tree]:
-    """A list; one value alone stands for a list of it."""
-    if value is None:
-        return []
-    if isinstance(value, dict):
-        faults.append(f"{path}: got a mapping, expected a list")
-        return []
-    return value if isinstance(value, list) else [value]
-
-
-def _text(value: Tree, path: str, faults: list[str]) -> str:
-    if value is not None and not isinstance(value, str):
-        faults.append(f"{path}: got {shown(value)}, expected text")
-        return ""
-    return value or ""
-
-
-def _known_keys(
-    tree: Mapping[str, Tree], known: Sequence[str], path: str, faults: list[str]
-) -> None:
-    faults += [
-        f"{join(path, key)}: unknown key, expected one of {', '.join(known)}"
-        for key in tree
-        if key not in known
-    ]

@@ -29,6 +29,7 @@ from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.v1 import (
+    access_pb2_grpc,
     calendar_pb2_grpc,
     cluster_pb2_grpc,
     fence_pb2_grpc,
@@ -192,6 +193,9 @@ class Stubs:
         )
         self.calendars: calendar_pb2_grpc.CalendarServiceAsyncStub = (
             calendar_pb2_grpc.CalendarServiceStub(channel)
+        )
+        self.access: access_pb2_grpc.AccessServiceAsyncStub = access_pb2_grpc.AccessServiceStub(
+            channel
         )
         self.fences: fence_pb2_grpc.FenceServiceAsyncStub = fence_pb2_grpc.FenceServiceStub(channel)
         self.queues: queue_pb2_grpc.QueueServiceAsyncStub = queue_pb2_grpc.QueueServiceStub(channel)

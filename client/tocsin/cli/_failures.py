@@ -42,6 +42,7 @@ _HINTS: tuple[tuple[type[Exception], str], ...] = (
 # What the command line offers against a refusal, by the node's reason.
 _HINTS_BY_REASON = {
     "JOB_HAS_ACTIVE_RUNS": "--cancel-running cancels them and deletes the job",
+    "PERMISSION_DENIED": "tocsin whoami shows your roles and namespaces",
     "WORKER_NOT_FOUND": "tocsin worker list shows the connected workers",
     "WORKER_SILENT": "tocsin worker list shows its last heartbeat",
 }

@@ -14,9 +14,10 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from tocsin import calendar, types
+from tocsin import access, calendar, types
 from tocsin.schedule import At, Cron, Every
 from tocsin.v1 import (
+    access_pb2,
     calendar_pb2,
     cluster_pb2,
     fence_pb2,
@@ -27,6 +28,11 @@ from tocsin.v1 import (
 )
 
 MESSAGES: dict[type[object], type[Message]] = {
+    access.Identity: access_pb2.WhoAmIResponse,
+    access.AccessEvent: access_pb2.AccessEvent,
+    access.NamespacePolicy: access_pb2.NamespacePolicy,
+    access.Principal: access_pb2.Principal,
+    access.Token: access_pb2.Token,
     calendar.Calendar: calendar_pb2.Calendar,
     calendar.CalendarDates: calendar_pb2.CalendarDates,
     calendar.CalendarPreview: calendar_pb2.PreviewCalendarResponse,

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Self
 
 from tocsin._transport.channel import Pool, resolve
+from tocsin.client._access import AccessCalls
 from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
 from tocsin.client._fences import FenceCalls
@@ -27,7 +28,14 @@ Endpoints = str | Path | Sequence[str] | None
 
 
 class AsyncClient(
-    JobCalls, RunCalls, CalendarCalls, QueueCalls, FenceCalls, WorkerCalls, ClusterCalls
+    JobCalls,
+    RunCalls,
+    CalendarCalls,
+    QueueCalls,
+    FenceCalls,
+    WorkerCalls,
+    ClusterCalls,
+    AccessCalls,
 ):
     """A client for code that runs in an event loop; `async with` closes its connections.
 

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Self, Unpack
 
 from tocsin._transport.channel import Pool
+from tocsin.access import AccessEvent, AccessPolicy, Identity, IssuedToken, Token
 from tocsin.calendar import Calendar, CalendarApplied, CalendarPreview, OnExcluded
 from tocsin.client._async import TIMEOUT, AsyncClient, Endpoints
 from tocsin.client._handlers import JobFields, job_of
@@ -429,6 +430,72 @@ class Client:
     def get_fence(self, resource: str, *, stale_ok: bool = False) -> Fence:
         """As AsyncClient.get_fence."""
         return self._portal.run(self._async.get_fence(resource, stale_ok=stale_ok))
+
+    # Access
+
+    def whoami(self) -> Identity:
+        """As AsyncClient.whoami."""
+        return self._portal.run(self._async.whoami())
+
+    def apply_access(
+        self,
+        policy: AccessPolicy,
+        *,
+        merge: bool = False,
+        prune: bool = False,
+        validate_only: bool = False,
+        request_id: str | None = None,
+    ) -> list[str]:
+        """As AsyncClient.apply_access."""
+        return self._portal.run(
+            self._async.apply_access(
+                policy, merge=merge, prune=prune, validate_only=validate_only, request_id=request_id
+            )
+        )
+
+    def get_access(self) -> AccessPolicy:
+        """As AsyncClient.get_access."""
+        return self._portal.run(self._async.get_access())
+
+    def plan_access(self) -> AccessPolicy:
+        """As AsyncClient.plan_access."""
+        return self._portal.run(self._async.plan_access())
+
+    def create_token(
+        self, principal: str, roles: Sequence[str] = (), *, expire_time: datetime | None = None
+    ) -> IssuedToken:
+        """As AsyncClient.create_token."""
+        return self._portal.run(self._async.create_token(principal, roles, expire_time=expire_time))
+
+    def revoke_token(self, token_id: str, *, request_id: str | None = None) -> Token:
+        """As AsyncClient.revoke_token."""
+        return self._portal.run(self._async.revoke_token(token_id, request_id=request_id))
+
+    def open_session(self) -> IssuedToken:
+        """As AsyncClient.open_session."""
+        return self._portal.run(self._async.open_session())
+
+    def close_session(self) -> None:
+        """As AsyncClient.close_session."""
+        self._portal.run(self._async.close_session())
+
+    def access_log(
+        self,
+        *,
+        after: int = 0,
+        newest_first: bool = False,
+        administrative_only: bool = False,
+        follow: bool = False,
+    ) -> Iterator[AccessEvent]:
+        """As AsyncClient.access_log."""
+        return self._portal.iterate(
+            self._async.access_log(
+                after=after,
+                newest_first=newest_first,
+                administrative_only=administrative_only,
+                follow=follow,
+            )
+        )
 
     # Workers
 

@@ -49,7 +49,11 @@ class Guard:
     """
 
     def __init__(
-        self, replica: Replica, leadership: LeaderStatus, router: Router, admins: Iterable[str] | None
+        self,
+        replica: Replica,
+        leadership: LeaderStatus,
+        router: Router,
+        admins: Iterable[bytes] | None,
     ) -> None:
         self._replica = replica
         self._leadership = leadership
@@ -73,7 +77,7 @@ class Guard:
         if self._timer is not None:
             self._timer.cancel()
 
-    def set_admins(self, hashes: Iterable[str]) -> None:
+    def set_admins(self, hashes: Iterable[bytes]) -> None:
         """Replaces the root tokens. The sessions and streams of a removed one end."""
         self._verifier = Verifier(hashes)
         self._check_streams()
@@ -169,7 +173,8 @@ class Guard:
     def metrics_status(self, authorization: str) -> HTTPStatus:
         """Decides a request for /metrics from local state. Any thread may call this."""
         sha256 = bearer_hash(authorization)
-        caller = self._verifier.caller(self._replica.state, sha256, self._tick_time_ms)
+        state = self._replica.state
+        caller = self._verifier.caller(state, sha256, max(self._tick_time_ms, state.time_ms))
         if caller is None:
             return HTTPStatus.UNAUTHORIZED
         return HTTPStatus.OK if caller.has(Role.MONITOR) else HTTPStatus.FORBIDDEN
@@ -192,7 +197,9 @@ class Guard:
             self._touch_ms = self._replica.clock.elapsed_ms()
         return in_touch
 
-    async def _second_opinion(self, method: Method, local: Caller | None, context: CallContext) -> Caller:
+    async def _second_opinion(
+        self, method: Method, local: Caller | None, context: CallContext
+    ) -> Caller:
         """Asks the leader about a call that the local state would reject, within a budget."""
         address, failures = context.peer(), self._failures
         if failures[address] >= FAILURES_PER_TICK_MAX:

@@ -22,8 +22,8 @@ def bearer_hash(authorization: str) -> str:
 class Verifier:
     """Maps token hashes to callers. Comparing hashes needs no constant-time comparison."""
 
-    def __init__(self, admins: Iterable[str]) -> None:
-        self._admins = {sha256[:TOKEN_ID_LENGTH]: sha256 for sha256 in admins}
+    def __init__(self, admins: Iterable[bytes]) -> None:
+        self._admins = {sha256[:TOKEN_ID_LENGTH]: sha256 for sha256 in map(bytes.hex, admins)}
 
     def caller(self, state: State, sha256: str, now_ms: int) -> Caller | None:
         token_id = sha256[:TOKEN_ID_LENGTH]

@@ -1,0 +1,72 @@
+"""Conversions for access.proto."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from tocsin._convert.common import from_timestamp, optional_time, timestamp
+from tocsin.access import AccessEvent, AccessPolicy, Identity, NamespacePolicy, Principal, Token
+from tocsin.v1 import access_pb2
+
+
+def to_apply_request(policy: AccessPolicy) -> access_pb2.ApplyAccessRequest:
+    return access_pb2.ApplyAccessRequest(
+        principals=[access_pb2.Principal(**asdict(each)) for each in policy.principals],
+        namespaces=[access_pb2.NamespacePolicy(**asdict(each)) for each in policy.namespaces],
+        tokens=[
+            access_pb2.Token(
+                sha256=each.sha256,
+                principal=each.principal,
+                expire_time=timestamp(each.expire_time) if each.expire_time else None,
+            )
+            for each in policy.tokens
+        ],
+    )
+
+
+def from_principal(proto: access_pb2.Principal) -> Principal:
+    return Principal(proto.name, tuple(proto.roles))
+
+
+def from_namespace(proto: access_pb2.NamespacePolicy) -> NamespacePolicy:
+    return NamespacePolicy(
+        proto.name,
+        tuple(proto.queues),
+        tuple(proto.fence_prefixes),
+        proto.max_jobs,
+        proto.max_pending_runs,
+    )
+
+
+def from_token(proto: access_pb2.Token) -> Token:
+    return Token(
+        proto.sha256,
+        proto.principal,
+        optional_time(proto, "expire_time"),
+        optional_time(proto, "create_time"),
+        proto.status,
+        proto.parent_id,
+    )
+
+
+def from_identity(proto: access_pb2.WhoAmIResponse) -> Identity:
+    return Identity(
+        from_principal(proto.principal),
+        proto.token_id,
+        optional_time(proto, "expire_time"),
+        tuple(map(from_namespace, proto.namespaces)),
+        proto.applied_index,
+    )
+
+
+def from_event(proto: access_pb2.AccessEvent) -> AccessEvent:
+    return AccessEvent(
+        proto.sequence,
+        proto.log_index,
+        from_timestamp(proto.time),
+        proto.principal,
+        proto.token_id,
+        proto.action,
+        proto.target,
+        proto.administrative,
+    )

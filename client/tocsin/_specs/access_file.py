@@ -1,0 +1,123 @@
+"""Reads and writes the file of `tocsin access apply`. The nodes validate names and roles."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import UTC
+from typing import Any
+
+from tocsin._specs.errors import SpecError
+from tocsin._specs.times import parse_instant
+from tocsin._specs.tree import as_list, as_text, check_keys
+from tocsin._strict_yaml import Tree, join, read, shown
+from tocsin._transport.credentials import PREFIX, format_hash, parse_hash
+from tocsin.access import AccessPolicy, NamespacePolicy, Principal, Token
+
+QUOTA_MAX = 999_999_999
+
+_SECRET = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
+
+
+def read_access(text: str, source: str) -> AccessPolicy:
+    """Parses an access file. Raises SpecError with everything that is wrong in it."""
+    if _SECRET.search(text):
+        raise SpecError(f"{source} contains a token; an access file holds only their hashes")
+    tree, found = read(text)
+    faults = [str(fault) for fault in found]
+    if tree is None and not faults:
+        faults.append("got nothing, expected namespaces or principals")
+    top = _mapping(tree, "", faults, ("namespaces", "principals"))
+    namespaces = [
+        _namespace(name, value, faults)
+        for name, value in _mapping(top.get("namespaces"), "namespaces", faults).items()
+    ]
+    principals: list[Principal] = []
+    tokens: list[Token] = []
+    for name, value in _mapping(top.get("principals"), "principals", faults).items():
+        path = join("principals", name)
+        fields = _mapping(value, path, faults, ("roles", "tokens"))
+        principals.append(Principal(name, _texts(fields, "roles", path, faults)))
+        path = join(path, "tokens")
+        for number, item in enumerate(as_list(fields.get("tokens"), path, faults)):
+            tokens.append(_token(name, item, join(path, number), faults))
+    if faults:
+        raise SpecError(f"{source}: {'; '.join(faults)}")
+    return AccessPolicy(tuple(principals), tuple(namespaces), tuple(tokens))
+
+
+def access_document(policy: AccessPolicy) -> dict[str, Any]:
+    """The data of a file that `read_access` reads back, with only active, ordinary tokens."""
+    namespaces = {
+        each.name: {
+            key: list(value) if isinstance(value, tuple) else value
+            for key, value in asdict(each).items()
+            if value and key != "name"
+        }
+        for each in policy.namespaces
+    }
+    principals: dict[str, Any] = {
+        each.name: {"roles": list(each.roles)} for each in policy.principals
+    }
+    for token in policy.tokens:
+        if token.status == "active" and not token.parent_id and token.principal in principals:
+            item = {"hash": format_hash(bytes.fromhex(token.sha256))}
+            if token.expire_time:
+                item["expires"] = token.expire_time.isoformat()
+            principals[token.principal].setdefault("tokens", []).append(item)
+    return {"namespaces": namespaces} | ({"principals": principals} if principals else {})
+
+
+def _namespace(name: str, value: Tree, faults: list[str]) -> NamespacePolicy:
+    path = join("namespaces", name)
+    fields = _mapping(
+        value, path, faults, ("queues", "fence_prefixes", "max_jobs", "max_pending_runs")
+    )
+    return NamespacePolicy(
+        name,
+        _texts(fields, "queues", path, faults),
+        _texts(fields, "fence_prefixes", path, faults),
+        _quota(fields, "max_jobs", path, faults),
+        _quota(fields, "max_pending_runs", path, faults),
+    )
+
+
+def _token(principal: str, value: Tree, path: str, faults: list[str]) -> Token:
+    fields = (
+        {"hash": value}
+        if isinstance(value, str)
+        else _mapping(value, path, faults, ("hash", "expires"))
+    )
+    expires = as_text(fields.get("expires"), join(path, "expires"), faults)
+    try:
+        expire_time = parse_instant(expires, UTC) if expires else None
+        return Token(parse_hash(fields.get("hash")).hex(), principal, expire_time)
+    except ValueError as error:
+        faults.append(f"{path}: {error}")
+        return Token("", principal)
+
+
+def _mapping(
+    value: Tree, path: str, faults: list[str], keys: Sequence[str] = ()
+) -> dict[str, Tree]:
+    if not isinstance(value, dict):
+        if value is not None:
+            faults.append(f"{path or 'top level'}: got {shown(value)}, expected a mapping")
+        return {}
+    if keys:
+        check_keys(value, keys, path, faults)
+    return value
+
+
+def _texts(fields: dict[str, Tree], key: str, path: str, faults: list[str]) -> tuple[str, ...]:
+    path = join(path, key)
+    return tuple(as_text(item, path, faults) for item in as_list(fields.get(key), path, faults))
+
+
+def _quota(fields: dict[str, Tree], key: str, path: str, faults: list[str]) -> int:
+    text = as_text(fields.get(key), join(path, key), faults) or "0"
+    if re.fullmatch(r"[0-9]{1,9}", text):
+        return int(text)
+    faults.append(f"{join(path, key)}: got {shown(text)}, expected 0 to {QUOTA_MAX}")
+    return 0

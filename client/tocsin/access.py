@@ -1,0 +1,100 @@
+"""The values of access control: principals, tokens, grants, quotas and the access log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+
+__all__ = [
+    "AccessEvent",
+    "AccessPolicy",
+    "Identity",
+    "IssuedToken",
+    "NamespacePolicy",
+    "Principal",
+    "Token",
+]
+
+
+@dataclass(frozen=True)
+class Principal:
+    """A person or program, with roles such as `editor:billing`, `worker:reports` or `admin`."""
+
+    name: str
+    roles: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class NamespacePolicy:
+    """The queues and fences granted to a namespace, and its quotas. A quota of 0 means none."""
+
+    name: str
+    queues: Sequence[str] = ()
+    fence_prefixes: Sequence[str] = ()
+    max_jobs: int = 0
+    max_pending_runs: int = 0
+
+
+@dataclass(frozen=True)
+class Token:
+    """What the cluster knows about a token. The cluster sets the fields after `expire_time`.
+
+    Attributes:
+        sha256: the hash of the token's text, in hexadecimal.
+        status: active, expired, revoked, or suspended after a restore.
+        parent_id: for a login session, the id of the token that opened it.
+    """
+
+    sha256: str
+    principal: str
+    expire_time: datetime | None = None
+    create_time: datetime | None = None
+    status: str = ""
+    parent_id: str = ""
+
+    @property
+    def id(self) -> str:
+        return self.sha256[:16]
+
+
+@dataclass(frozen=True)
+class IssuedToken:
+    """A new token. The cluster never stores `secret`, so it cannot be recovered."""
+
+    token: Token
+    secret: str = field(repr=False)
+
+
+@dataclass(frozen=True)
+class AccessPolicy:
+    """Some or all of a cluster's access settings."""
+
+    principals: Sequence[Principal] = ()
+    namespaces: Sequence[NamespacePolicy] = ()
+    tokens: Sequence[Token] = ()
+
+
+@dataclass(frozen=True)
+class Identity:
+    """The caller. Without authentication, its name and token id are empty and its role is admin."""
+
+    principal: Principal
+    token_id: str
+    expire_time: datetime | None
+    namespaces: Sequence[NamespacePolicy]
+    applied_index: int
+
+
+@dataclass(frozen=True)
+class AccessEvent:
+    """One row of the access log. `action` is the name of the RPC."""
+
+    sequence: int
+    log_index: int
+    time: datetime
+    principal: str
+    token_id: str
+    action: str
+    target: str
+    administrative: bool

@@ -1,0 +1,148 @@
+"""The `AsyncClient` methods that call AccessService."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from datetime import datetime
+
+from tocsin._convert import access as convert
+from tocsin._transport.credentials import new_token, token_hash
+from tocsin._transport.retry import new_request_id
+from tocsin.access import AccessEvent, AccessPolicy, Identity, IssuedToken, Principal, Token
+from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.v1 import access_pb2
+
+FOLLOW_INTERVAL_S = 1.0
+
+
+def generate_token(principal: str, expire_time: datetime | None = None) -> IssuedToken:
+    """A token that becomes valid once it is applied."""
+    secret = new_token()
+    return IssuedToken(Token(token_hash(secret).hex(), principal, expire_time), secret)
+
+
+class AccessCalls(ServiceCalls):
+    """Access control. All but `whoami` and the session methods need the admin role."""
+
+    async def whoami(self) -> Identity:
+        """The caller's principal, roles and namespaces."""
+        request = access_pb2.WhoAmIRequest()
+        response = await self._pool.call(lambda s: s.access.WhoAmI, request, within=self.timeout)
+        return convert.from_identity(response)
+
+    async def apply_access(
+        self,
+        policy: AccessPolicy,
+        *,
+        merge: bool = False,
+        prune: bool = False,
+        validate_only: bool = False,
+        request_id: str | None = None,
+    ) -> list[str]:
+        """Replaces the listed principals and namespace policies, and adds the listed tokens.
+
+        Args:
+            merge: add to existing roles and grants instead of replacing them.
+            prune: remove or revoke everything that is not listed.
+
+        Returns:
+            A description of each change.
+        """
+        request = convert.to_apply_request(policy)
+        request.merge, request.prune, request.validate_only = merge, prune, validate_only
+        request.request_id = request_id or new_request_id()
+        response = await self._pool.call(
+            lambda s: s.access.ApplyAccess, request, within=self.timeout
+        )
+        return list(response.changes)
+
+    async def get_access(self) -> AccessPolicy:
+        """All principals, namespace policies and tokens, except root tokens."""
+        request, found = (
+            access_pb2.ListAccessRequest(page_size=PAGE_SIZE),
+            access_pb2.ListAccessResponse(),
+        )
+        while True:
+            page = await self._pool.call(
+                lambda s: s.access.ListAccess, request, within=self.timeout
+            )
+            found.MergeFrom(page)
+            if not page.next_page_token:
+                break
+            request.page_token = page.next_page_token
+        return AccessPolicy(
+            tuple(map(convert.from_principal, found.principals)),
+            tuple(map(convert.from_namespace, found.namespaces)),
+            tuple(map(convert.from_token, found.tokens)),
+        )
+
+    async def plan_access(self) -> AccessPolicy:
+        """The namespace policies to apply so that existing jobs and fences have their grants."""
+        request = access_pb2.PlanAccessRequest()
+        response = await self._pool.call(
+            lambda s: s.access.PlanAccess, request, within=self.timeout
+        )
+        return AccessPolicy(namespaces=tuple(map(convert.from_namespace, response.namespaces)))
+
+    async def create_token(
+        self, principal: str, roles: Sequence[str] = (), *, expire_time: datetime | None = None
+    ) -> IssuedToken:
+        """Creates a token. The roles are added to the principal, and so to all its tokens."""
+        issued = generate_token(principal, expire_time)
+        policy = AccessPolicy([Principal(principal, roles)], tokens=[issued.token])
+        await self.apply_access(policy, merge=True)
+        return issued
+
+    async def revoke_token(self, token_id: str, *, request_id: str | None = None) -> Token:
+        """Permanently revokes a token and its sessions, and closes their streams."""
+        request = access_pb2.RevokeTokenRequest(
+            id=token_id, request_id=request_id or new_request_id()
+        )
+        response = await self._pool.call(
+            lambda s: s.access.RevokeToken, request, within=self.timeout
+        )
+        return convert.from_token(response.token)
+
+    async def open_session(self) -> IssuedToken:
+        """Creates a child of the caller's token. It lasts 12 hours, or until its parent ends."""
+        secret = new_token()
+        request = access_pb2.OpenSessionRequest(sha256=token_hash(secret).hex())
+        response = await self._pool.call(
+            lambda s: s.access.OpenSession, request, within=self.timeout
+        )
+        return IssuedToken(convert.from_token(response.token), secret)
+
+    async def close_session(self) -> None:
+        """Ends the session whose token this client uses."""
+        request = access_pb2.CloseSessionRequest()
+        await self._pool.call(lambda s: s.access.CloseSession, request, within=self.timeout)
+
+    async def access_log(
+        self,
+        *,
+        after: int = 0,
+        newest_first: bool = False,
+        administrative_only: bool = False,
+        follow: bool = False,
+    ) -> AsyncIterator[AccessEvent]:
+        """Yields the events after a sequence number. With `follow`, then waits for new ones."""
+        if follow and newest_first:
+            raise ValueError("follow cannot be combined with newest_first")
+        request = access_pb2.ListAccessEventsRequest(
+            after_sequence=after,
+            page_size=PAGE_SIZE,
+            newest_first=newest_first,
+            administrative_only=administrative_only,
+        )
+        while True:
+            page = await self._pool.call(
+                lambda s: s.access.ListAccessEvents, request, within=self.timeout
+            )
+            for event in page.events:
+                request.after_sequence = event.sequence
+                yield convert.from_event(event)
+            if not page.events:
+                if not follow:
+                    return
+                await asyncio.sleep(FOLLOW_INTERVAL_S)
