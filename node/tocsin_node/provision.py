@@ -44,7 +44,7 @@ ERRORS = (ProvisionError, ConfigError, certs.CertificateError)
 def init(
     folder: Path, members: Sequence[str], *, source: Path | None = None, days: int = certs.DAYS
 ) -> Config:
-    """Writes the whole folder or nothing, and returns the cluster's configuration.
+    """Writes the folder and returns the cluster's configuration.
 
     Args:
         folder: missing or empty. Its name is the id of a new cluster.
@@ -72,11 +72,12 @@ def init(
     try:
         if target.exists() and any(target.iterdir()):
             raise ProvisionError(f"{folder} is not empty and will not be overwritten")
-        target.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=target.parent, prefix=".tocsin-") as temporary:
-            staged = Path(temporary, "cluster")
-            _write_folder(staged, config, text, token, days)
-            staged.rename(target)
+        # An existing folder is filled, not replaced: it may be a mount or the working directory.
+        target.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with tempfile.TemporaryDirectory(dir=target, prefix=".") as staged:
+            _write_folder(Path(staged), config, text, token, days)
+            for path in list(Path(staged).iterdir()):
+                path.rename(target / path.name)
     except OSError as error:
         raise ProvisionError(f"cannot write {folder}: {error.strerror}") from error
     return config

@@ -67,6 +67,11 @@ def test_each_node_gets_only_its_own_secret():
     assert days == {"node": 825, "ca": 3650}
 
 
+def test_the_working_directory_can_be_the_folder():
+    tocsin("cluster init . n1=a.example")
+    assert {path.name for path in Path().iterdir()} == {"admin.cred", "ca.crt", "ca.key", "n1"}
+
+
 def test_nodes_on_one_host_get_their_own_ports():
     tocsin("cluster init prod n1=localhost n2=localhost n3=localhost")
     endpoints = credentials.read("prod/admin.cred").endpoints

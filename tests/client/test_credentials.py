@@ -10,6 +10,7 @@ from tests.support.api import config_text
 from tocsin import ConfigError
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
+from tocsin.cli._options import Settings
 from tocsin_node import provision
 
 
@@ -39,6 +40,8 @@ def test_precedence_of_endpoints_and_credentials(path, tmp_path, monkeypatch):
     assert resolve(None) == {"n1": "a.example:7102"}
     assert resolve("prod/n1/cluster.yaml").credentials.path == path
     assert resolve("cluster.yaml").credentials is None
+    one_node = Settings(config=tmp_path / "cluster.yaml").at("127.0.0.1:1")
+    assert resolve(one_node.target, one_node.credentials).credentials is None
     with pytest.raises(ConfigError, match="is for cluster prod"):
         resolve("cluster.yaml", path)
     monkeypatch.setenv("TOCSIN_ENDPOINTS", "lb.example:1")

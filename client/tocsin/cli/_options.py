@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -55,6 +55,16 @@ class Settings:
         from tocsin.client import Client  # noqa: PLC0415
 
         return Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
+
+    def at(self, endpoints: str) -> Settings:
+        """The same cluster at other addresses, with credentials only if these settings use them."""
+        moved = replace(self, config=None, endpoints=endpoints)
+        if self.open_client is None:
+            from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+
+            if resolve(self.target, self.credentials).credentials is None:
+                moved.credentials = ""
+        return moved
 
     @property
     def target(self) -> str | None:

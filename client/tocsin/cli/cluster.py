@@ -129,7 +129,7 @@ def backup(settings: Settings, /, *, file: Path, node: str | None, force: bool) 
         raise click.ClickException(f"{file} exists; --force replaces it")
     source = _node_to_copy(ask_nodes(settings), node)
     # That node alone: it goes by its address where only addresses are known.
-    with replace(settings, config=None, endpoints=source.api_address).client() as client:
+    with settings.at(source.api_address).client() as client:
         made = replace(client.backup(file, progress=_progress()), node_id=source.id)
     _output.show_object(
         settings,

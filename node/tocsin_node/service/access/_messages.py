@@ -36,10 +36,16 @@ def read_policy(
         return (), (), ()
     if request.prune and (request.merge or not count):
         faults.add("prune", "needs a complete policy that is not empty")
-    principals = tuple(_principal(each, f"principals[{at}]", faults) for at, each in enumerate(request.principals))
-    namespaces = tuple(_namespace(each, f"namespaces[{at}]", faults) for at, each in enumerate(request.namespaces))
+    principals = tuple(
+        _principal(each, f"principals[{at}]", faults) for at, each in enumerate(request.principals)
+    )
+    namespaces = tuple(
+        _namespace(each, f"namespaces[{at}]", faults) for at, each in enumerate(request.namespaces)
+    )
     listed = {each.name for each in principals}
-    tokens = tuple(_token(each, listed, f"tokens[{at}]", faults) for at, each in enumerate(request.tokens))
+    tokens = tuple(
+        _token(each, listed, f"tokens[{at}]", faults) for at, each in enumerate(request.tokens)
+    )
     for field, names in (
         ("principals", [each.name for each in principals]),
         ("namespaces", [each.name for each in namespaces]),
@@ -60,10 +66,14 @@ def _principal(proto: access_pb2.Principal, field: str, faults: Violations) -> P
     if not _PRINCIPAL.fullmatch(proto.name) or proto.name == ROOT:
         allowed = f"1 to 80 of a-z 0-9 . _ - @, beginning with a letter or digit, except {ROOT}"
         faults.expected(f"{field}.name", proto.name, allowed)
-    return Principal(proto.name, _names(proto.roles, _ROLE, _ROLE_ALLOWED, f"{field}.roles", faults))
+    return Principal(
+        proto.name, _names(proto.roles, _ROLE, _ROLE_ALLOWED, f"{field}.roles", faults)
+    )
 
 
-def _namespace(proto: access_pb2.NamespacePolicy, field: str, faults: Violations) -> NamespacePolicy:
+def _namespace(
+    proto: access_pb2.NamespacePolicy, field: str, faults: Violations
+) -> NamespacePolicy:
     if not NAME_PART.fullmatch(proto.name):
         faults.expected(f"{field}.name", proto.name, QUEUE_ALLOWED)
     for quota in ("max_jobs", "max_pending_runs"):
@@ -84,7 +94,9 @@ def _token(proto: access_pb2.Token, principals: set[str], field: str, faults: Vi
     expire_ms = 0
     if proto.HasField("expire_time"):
         expire_ms = max(1, admission.time_ms(proto.expire_time, f"{field}.expire_time", faults))
-    return Token(hexadecimal(proto.sha256, 64, f"{field}.sha256", faults), proto.principal, expire_ms)
+    return Token(
+        hexadecimal(proto.sha256, 64, f"{field}.sha256", faults), proto.principal, expire_ms
+    )
 
 
 def _names(

@@ -72,7 +72,8 @@ def require_fence_read(state: State, caller: Caller, resource: str) -> None:
         return
     for policy in (state.access.policy(namespace_of(resource)), *state.access.namespaces.values()):
         if policy.allows_fence(resource) and (
-            caller.sees(policy.name) or any(caller.has(Role.WORKER, queue) for queue in policy.queues)
+            caller.sees(policy.name)
+            or any(caller.has(Role.WORKER, queue) for queue in policy.queues)
         ):
             return
     raise caller.missing(Role.VIEWER, purpose=f"in a namespace that may use fence {resource}")

@@ -72,7 +72,9 @@ class AccessService(ServiceBase):
         self, request: access_pb2.ListAccessRequest, context: CallContext
     ) -> access_pb2.ListAccessResponse:
         faults = Violations()
-        size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_MAX, most=PAGE_SIZE_MAX)
+        size = admission.page_size(
+            request.page_size, faults, default=PAGE_SIZE_MAX, most=PAGE_SIZE_MAX
+        )
         faults.refuse_if_any()
         position = decode_token(request.page_token, "ListAccess") or (0, "")
         await self._fresh(False, context)
@@ -81,11 +83,17 @@ class AccessService(ServiceBase):
         policies = {DEFAULT_NAMESPACE: access.policy(DEFAULT_NAMESPACE), **access.namespaces}
         tables: tuple[tuple[dict[str, Any], Any, Any], ...] = (
             (policies, response.namespaces, _messages.namespace_proto),
-            (access.principals, response.principals, lambda each: access_pb2.Principal(name=each.name, roles=each.roles)),
+            (
+                access.principals,
+                response.principals,
+                lambda each: access_pb2.Principal(name=each.name, roles=each.roles),
+            ),
             (access.tokens, response.tokens, lambda each: _messages.token_proto(each, now_ms)),
         )
         for number, (records, listed, convert) in enumerate(tables):
-            for name in heapq.nsmallest(size + 1, [key for key in records if (number, key) > position]):
+            for name in heapq.nsmallest(
+                size + 1, [key for key in records if (number, key) > position]
+            ):
                 proto = convert(records[name])
                 if not page.takes(proto.ByteSize()):
                     response.next_page_token = encode_token(position, "ListAccess")
@@ -159,7 +167,9 @@ class AccessService(ServiceBase):
         self, request: access_pb2.ListAccessEventsRequest, context: CallContext
     ) -> access_pb2.ListAccessEventsResponse:
         faults = Violations()
-        size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_DEFAULT, most=PAGE_SIZE_MAX)
+        size = admission.page_size(
+            request.page_size, faults, default=PAGE_SIZE_DEFAULT, most=PAGE_SIZE_MAX
+        )
         if request.after_sequence < 0:
             faults.expected("after_sequence", request.after_sequence, "0, or a sequence number")
         faults.refuse_if_any()
@@ -178,7 +188,9 @@ class AccessService(ServiceBase):
 
     def _own_token(self, context: CallContext) -> Token | None:
         caller = context.caller
-        return None if caller.is_root_token else self._replica.state.access.tokens.get(caller.token_id)
+        return (
+            None if caller.is_root_token else self._replica.state.access.tokens.get(caller.token_id)
+        )
 
     def _is_session(self, context: CallContext) -> bool:
         token = self._own_token(context)
@@ -202,7 +214,9 @@ def _prefixes(names: set[str]) -> list[str]:
     return sorted(names)
 
 
-def _following(events: deque[AccessEvent], request: access_pb2.ListAccessEventsRequest) -> Iterator[AccessEvent]:
+def _following(
+    events: deque[AccessEvent], request: access_pb2.ListAccessEventsRequest
+) -> Iterator[AccessEvent]:
     after = request.after_sequence
     if not request.newest_first:
         return islice(events, bisect_right(events, after, key=_sequence), None)
