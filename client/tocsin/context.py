@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, fields
 from datetime import datetime
 
 from tocsin.errors import ControlFlow, LeaseLost
-from tocsin.types import Event
+from tocsin.types import AttemptDetails, Event
 
 __all__ = ["Context", "current"]
 
@@ -251,6 +251,13 @@ class Control:
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
         """Hands a checkpoint to the session; the future is done when the leader has it."""
         raise RuntimeError("cannot save a checkpoint: this context has no session")
+
+    def lease_limit(self) -> tuple[float, float]:
+        """The lease's deadline on `boottime`, and how many seconds earlier a stop may begin."""
+        return float("inf"), 0.0
+
+    def record(self, details: AttemptDetails) -> None:
+        """Attaches details to the attempt's report."""
 
     def field(self, name: str) -> object:
         """A field of the context that `partly` has left out."""

@@ -22,6 +22,7 @@ __all__ = [
     "AfterCondition",
     "Applied",
     "Attempt",
+    "AttemptDetails",
     "AttemptError",
     "AttemptOutcome",
     "AuditFault",
@@ -44,6 +45,7 @@ __all__ = [
     "OccurrenceRange",
     "OverlapPolicy",
     "Preview",
+    "ProcessExit",
     "Queue",
     "QueueKind",
     "RateLimit",
@@ -365,6 +367,35 @@ class AttemptError:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ProcessExit:
+    """How the process of an attempt ended.
+
+    Attributes:
+        exit_code: -1 if `signal` ended the process.
+        cpu_ms: user and system time, including descendants that have ended.
+        peak_memory_bytes: resident memory of the largest process.
+        left_running, killed: descendants that remained or were stopped, as `PID name`.
+    """
+
+    exit_code: int
+    signal: int = 0
+    cpu_ms: int = 0
+    peak_memory_bytes: int = 0
+    left_running: tuple[str, ...] = ()
+    killed: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class AttemptDetails:
+    """What a worker observed of an attempt. A successful command has this in its result instead."""
+
+    output: str = ""
+    output_truncated_bytes: int = 0
+    traceback: str = ""
+    process: ProcessExit | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Attempt:
     """One try of a run, by one worker, under one lease and one fencing token."""
 
@@ -375,6 +406,7 @@ class Attempt:
     end_time: datetime | None
     outcome: AttemptOutcome
     error: AttemptError | None
+    details: AttemptDetails | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

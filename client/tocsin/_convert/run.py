@@ -9,11 +9,13 @@ from google.rpc import error_details_pb2, status_pb2
 from tocsin._convert.common import from_enum, from_timestamp, optional_time
 from tocsin.types import (
     Attempt,
+    AttemptDetails,
     AttemptError,
     AttemptOutcome,
     Event,
     EventKind,
     ItemResult,
+    ProcessExit,
     Run,
     RunCause,
     RunChanges,
@@ -90,6 +92,24 @@ def _from_attempt(message: run_pb2.Attempt) -> Attempt:
         end_time=optional_time(message, "end_time"),
         outcome=from_enum(run_pb2.AttemptOutcome, message.outcome, AttemptOutcome),
         error=error,
+        details=_from_details(message.details) if message.HasField("details") else None,
+    )
+
+
+def _from_details(message: run_pb2.AttemptDetails) -> AttemptDetails:
+    process = ProcessExit(
+        exit_code=message.process.exit_code,
+        signal=message.process.signal,
+        cpu_ms=message.process.cpu_ms,
+        peak_memory_bytes=message.process.peak_memory_bytes,
+        left_running=tuple(message.process.left_running),
+        killed=tuple(message.process.killed),
+    )
+    return AttemptDetails(
+        output=message.output,
+        output_truncated_bytes=message.output_truncated_bytes,
+        traceback=message.traceback,
+        process=process if message.HasField("process") else None,
     )
 
 

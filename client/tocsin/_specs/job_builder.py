@@ -110,7 +110,10 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         return _handler_work(options)
     if ways == ["url"]:
         return HTTP_HANDLER, _http_payload(options)
-    parts = {name: options[name] for name in ("shell", "env", "cwd") if options[name]}
+    parts = {name: options[name] for name in ("shell", "env", "cwd", "secret_env") if options[name]}
+    parts |= {name: options[name] for name in ("user", "background") if options[name] is not None}
+    if options["kill_grace"] is not None:
+        parts["kill_grace_s"] = options["kill_grace"].total_seconds()
     try:
         return SHELL_HANDLER, ShellPayload(options["command"], **parts).to_json_bytes()
     except ShellPayloadError as error:

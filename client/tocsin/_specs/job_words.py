@@ -9,6 +9,7 @@ import base64
 import json
 import re
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
 
 import yaml
@@ -139,6 +140,11 @@ def _work(job: Job) -> Mapping[str, Any]:
                 "shell": "" if shell.shell == DEFAULT_SHELL else shell.shell,
                 "env": dict(shell.env),
                 "cwd": shell.cwd,
+                "secret_env": dict(shell.secret_env),
+                "user": shell.user,
+                "background": "" if shell.background == "leave" else shell.background,
+                "kill_grace": shell.kill_grace_s is not None
+                and shown_duration(timedelta(seconds=shell.kill_grace_s)),
             }
             return {key: value for key, value in said.items() if value}
     text = job.payload.decode("utf-8", "replace")

@@ -80,6 +80,7 @@ def print_run(run: Run) -> None:
             ("progress", f"{run.progress:.0%}"),
             ("handler", f"{run.handler} on queue {run.queue}"),
             *_result_fields(run),
+            *_detail_fields(run),
             ("idempotency key", run.idempotency_key),
             ("job version", str(run.job_version)),
             ("created", shown_instant(run.create_time, milliseconds=True)),
@@ -172,6 +173,25 @@ def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if text:
         fields.append(("output", text.rstrip("\n").split("\n")))
     return fields
+
+
+def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
+    """The process, output and traceback of the last attempt."""
+    details = run.attempts[-1].details if run.attempts else None
+    if details is None:
+        return []
+    fields: list[tuple[str, str | list[str]]] = []
+    if process := details.process:
+        end = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
+        memory = f"{process.peak_memory_bytes / 2**20:.1f} MiB"
+        fields += [
+            ("process", f"{end}, CPU {process.cpu_ms} ms, peak memory {memory}"),
+            ("left running", ", ".join(process.left_running)),
+            ("killed", ", ".join(process.killed)),
+        ]
+    fields.append(("output", details.output.splitlines()))
+    fields.append(("traceback", details.traceback.splitlines()))
+    return [field for field in fields if field[1]]
 
 
 def _attempts(run: Run) -> str:

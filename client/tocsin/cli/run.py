@@ -168,8 +168,8 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
 def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     """Print a shell command's output or an HTTP response body.
 
-    For other handlers, prints the raw result. If the run has no result, prints the error of its
-    last attempt, which includes the end of the output.
+    For other handlers, prints the raw result. If the run has no result, prints the output,
+    traceback or error of its last attempt.
 
     \b
     Examples:
@@ -183,6 +183,10 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     if text is None and not found.result and error is not None:
         _output.note(f"{found.name} has no result; its last attempt failed with {error.kind}:")
         text = error.message
+    details = found.attempts[-1].details if found.attempts else None
+    if not found.result and details is not None and (details.output or details.traceback):
+        text = details.output + details.traceback
+        rest = {"output_truncated_bytes": details.output_truncated_bytes}
     if found.end_time is None and text is None and not found.result:
         _output.note(f"{found.name} has not ended, so there is no output yet")
     left_out = rest.get("output_truncated_bytes") or rest.get("body_truncated")

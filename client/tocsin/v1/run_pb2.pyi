@@ -390,6 +390,7 @@ class Attempt(_message.Message):
     END_TIME_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """From 1; a number is granted again after a release, a fencing token never. Out."""
     worker_id: _builtins.str
@@ -410,6 +411,10 @@ class Attempt(_message.Message):
     def error(self) -> Global___AttemptError:
         """What went wrong, for a failed attempt. Out."""
 
+    @_builtins.property
+    def details(self) -> Global___AttemptDetails:
+        """Unset if the worker reported none. A successful command has these in its result instead. Out."""
+
     def __init__(
         self,
         *,
@@ -420,14 +425,97 @@ class Attempt(_message.Message):
         end_time: _timestamp_pb2.Timestamp | None = ...,
         outcome: Global___AttemptOutcome.ValueType = ...,
         error: Global___AttemptError | None = ...,
+        details: Global___AttemptDetails | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "error", b"error", "start_time", b"start_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "end_time", b"end_time", "error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "error", b"error", "fencing_token", b"fencing_token", "number", b"number", "outcome", b"outcome", "start_time", b"start_time", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "end_time", b"end_time", "error", b"error", "fencing_token", b"fencing_token", "number", b"number", "outcome", b"outcome", "start_time", b"start_time", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Attempt: _TypeAlias = Attempt  # noqa: Y015
+
+@_typing.final
+class AttemptDetails(_message.Message):
+    """What a worker observed of an attempt. Stored once every node supports command schema 5."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OUTPUT_FIELD_NUMBER: _builtins.int
+    OUTPUT_TRUNCATED_BYTES_FIELD_NUMBER: _builtins.int
+    TRACEBACK_FIELD_NUMBER: _builtins.int
+    PROCESS_FIELD_NUMBER: _builtins.int
+    output: _builtins.str
+    """Standard output and error of an unsuccessful attempt: about 16 KiB, with any cut marked."""
+    output_truncated_bytes: _builtins.int
+    """Bytes cut from the middle of `output`."""
+    traceback: _builtins.str
+    """Of the exception that a handler raised."""
+    @_builtins.property
+    def process(self) -> Global___ProcessExit:
+        """Unset if the attempt had no process of its own."""
+
+    def __init__(
+        self,
+        *,
+        output: _builtins.str = ...,
+        output_truncated_bytes: _builtins.int = ...,
+        traceback: _builtins.str = ...,
+        process: Global___ProcessExit | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["process", b"process"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "traceback", b"traceback"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AttemptDetails: _TypeAlias = AttemptDetails  # noqa: Y015
+
+@_typing.final
+class ProcessExit(_message.Message):
+    """How the process of an attempt ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXIT_CODE_FIELD_NUMBER: _builtins.int
+    SIGNAL_FIELD_NUMBER: _builtins.int
+    CPU_MS_FIELD_NUMBER: _builtins.int
+    PEAK_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    LEFT_RUNNING_FIELD_NUMBER: _builtins.int
+    KILLED_FIELD_NUMBER: _builtins.int
+    exit_code: _builtins.int
+    """0..255, or -1 if a signal ended the process."""
+    signal: _builtins.int
+    """The signal that ended it, or 0."""
+    cpu_ms: _builtins.int
+    """User and system time, including descendants that have ended."""
+    peak_memory_bytes: _builtins.int
+    """Peak resident memory of the largest process."""
+    @_builtins.property
+    def left_running(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Descendants that were still running at the end, as `PID name`; at most 20 are named."""
+
+    @_builtins.property
+    def killed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Descendants that the worker stopped, in the same form."""
+
+    def __init__(
+        self,
+        *,
+        exit_code: _builtins.int = ...,
+        signal: _builtins.int = ...,
+        cpu_ms: _builtins.int = ...,
+        peak_memory_bytes: _builtins.int = ...,
+        left_running: _abc.Iterable[_builtins.str] | None = ...,
+        killed: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_ms", b"cpu_ms", "exit_code", b"exit_code", "killed", b"killed", "left_running", b"left_running", "peak_memory_bytes", b"peak_memory_bytes", "signal", b"signal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProcessExit: _TypeAlias = ProcessExit  # noqa: Y015
 
 @_typing.final
 class AttemptError(_message.Message):

@@ -743,6 +743,7 @@ class Completions(_message.Message):
         RELEASED_FIELD_NUMBER: _builtins.int
         RETRYABLE_FIELD_NUMBER: _builtins.int
         RETRY_AFTER_FIELD_NUMBER: _builtins.int
+        DETAILS_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """What the handler returned, at most 16 KiB."""
         cancelled: _builtins.bool
@@ -763,6 +764,10 @@ class Completions(_message.Message):
         def retry_after(self) -> _duration_pb2.Duration:
             """For `error`: wait at least this long; 0: as the retry policy says."""
 
+        @_builtins.property
+        def details(self) -> _run_pb2.AttemptDetails:
+            """Optional; ignored for `released`, and if larger than 64 KiB."""
+
         def __init__(
             self,
             *,
@@ -773,10 +778,11 @@ class Completions(_message.Message):
             released: _builtins.bool = ...,
             retryable: _builtins.bool = ...,
             retry_after: _duration_pb2.Duration | None = ...,
+            details: _run_pb2.AttemptDetails | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released"]  # noqa: Y015
         _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015

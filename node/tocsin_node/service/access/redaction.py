@@ -41,3 +41,4 @@ def _redact_run(run: run_pb2.Run) -> None:
     for attempt in run.attempts:
         if attempt.HasField("error"):
             attempt.error.ClearField("message")
+        attempt.ClearField("details")
