@@ -8,6 +8,10 @@ a ledger and limits. `encode_us` is what the leader pays on top, once per comman
 `herd` is the same for jobs that never ran and have 1,000 definitions, neighbours different ones:
 all are due in one second, and go on at several instants. So less is alike, and all is new.
 
+`--mixed` is a herd of jobs that differ: 2,000 limited namespaces, 20 queues, 40 handlers, their own
+labels, payloads and policies, stored 20 at a time. A fifth have a deadline, an alert or a key. Runs
+return 200 bytes and 2% fail once. It fires three times; the history is full at the third.
+
 `jobs` creates jobs with a payload of 64 bytes, 50 expressions in 20 zones, of which none is due:
 growth of the process per job, then how long the loop stands still for a capture, how long its
 encoding takes beside it, and, in a process of its own, how long it takes to build the state again
@@ -16,7 +20,7 @@ from the bytes and what that one weighs.
 Prints one JSON line. `calibration_us` is a fixed loop in the same process: compare ratios of
 figures from one sitting.
 
-    python -m bench.core [--jobs 1000000] [--runs 20000] [--rounds 6]
+    python -m bench.core [--jobs 1000000] [--runs 20000] [--rounds 6] [--mixed]
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ import gc
 import hashlib
 import json
 import os
+import random
 import statistics
 import subprocess
 import sys
@@ -41,12 +46,23 @@ from msgspec.structs import replace
 from bench._load import ZONES as HERD_ZONES
 from bench._load import expressions
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import Fires, Grants, Group, Successes, pack
-from tocsin_node.core.model import AttemptOutcome, JobSpec, Limits, Schedule, ScheduleKind
+from tocsin_node.core.batch import Grants, Group, Successes, pack
+from tocsin_node.core.model import (
+    DAY_MS,
+    AttemptOutcome,
+    Job,
+    JobSpec,
+    Limits,
+    RetryPolicy,
+    Schedule,
+    ScheduleKind,
+    ScopeKind,
+)
 from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import capture, restore_chunks, snapshot
 from tocsin_node.core.store.state import State
 from tocsin_node.gc_tuning import set_thresholds
+from tocsin_node.leader.ticker import fire_groups
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
 from tocsin_node.schedule import use_packaged_zones
@@ -70,11 +86,16 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--runs", type=int, default=20_000, help="runs of each round")
     parser.add_argument("--rounds", type=int, default=6, help="rounds; the median counts")
     parser.add_argument("--restore", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--mixed", action="store_true", help="measure only the mixed herd")
+    parser.add_argument("--namespaces", type=int, default=2_000, help="of the mixed herd")
     options = parser.parse_args(argv)
     use_packaged_zones()
     set_thresholds()  # as a node does
     if options.restore:
         print(json.dumps(measure_restore(options.restore)))
+        return
+    if options.mixed:
+        print(json.dumps(measure_mixed(options.runs, options.namespaces)))
         return
     found: dict[str, Any] = {
         "bench": "core",
@@ -204,17 +225,77 @@ def measure_herd(runs: int, rounds: int) -> dict[str, Any]:
     }
 
 
+def measure_mixed(count: int, namespaces: int) -> dict[str, Any]:
+    """CPU microseconds per run for each firing, and bytes per job with one finished run."""
+    node, rng = _Node(), random.Random(1)
+    node.propose(
+        [c.BeginTerm(1, "n1", Limits(runs_per_job=HISTORY), "wall"), c.UseSchema(c.SCHEMA)]
+    )
+    key, kind = c.RequestKey("", b""), ScopeKind.NAMESPACE
+    node.propose([c.SetGate(key, kind, f"t{n}", 0, count, 0, 1) for n in range(namespaces)])
+    before = _resident_bytes()
+    node.reset()
+    for number in range(count):
+        name = f"t{int(namespaces * rng.random() ** 2)}/job-{number}"
+        payload = rng.randbytes(rng.randrange(70, 270))
+        node.wanted.append(Wanted(name, _mixed_spec(rng, count), b"", payload, 0, 0))
+        if len(node.wanted) == 20:
+            node.now_ms += 1
+            node.flush()
+    node.flush()
+    found: dict[str, Any] = {"jobs": count, "create_us": _us([node.spent_s], count), "firings": []}
+    for _ in range(HISTORY + 1):
+        node.now_ms = node.state.due.next_ms() or 0
+        spent = dict.fromkeys(("fire", "grant", "complete"), 0.0)
+        while node.state.waiting or not spent["fire"]:
+            for part, batches in zip(spent, (_fires, _grants, _reports), strict=True):
+                node.reset()
+                for batch in batches(node):
+                    node.propose(batch)
+                spent[part] += node.spent_s
+            node.now_ms += 1_000
+        found["firings"].append({f"{part}_us": _us([s], count) for part, s in spent.items()})
+        found.setdefault("bytes_per_job", (_resident_bytes() - before) // count)
+    assert len(node.state.finished) == HISTORY * count
+    return found
+
+
+def _mixed_spec(rng: random.Random, key_limit: int) -> JobSpec:
+    rules: list[dict[str, Any]] = [
+        {"start_deadline_ms": DAY_MS},
+        {"must_succeed_within_ms": DAY_MS},
+        {"concurrency_key": f"k{rng.randrange(50)}", "max_concurrent_per_key": key_limit},
+    ]
+    return JobSpec(
+        f"h{rng.randrange(40)}",
+        queue=f"q{rng.randrange(20)}",
+        schedules=(Schedule(ScheduleKind.CRON, cron="0 * * * *", time_zone=rng.choice(ZONES)),),
+        labels=(("env", rng.choice(["prod", "test"])), ("owner", f"o{rng.randrange(5_000)}")),
+        attempt_timeout_ms=rng.choice([5, 10, 30, 60]) * 60_000,
+        priority=rng.choice([3, 5, 5, 5, 8]),
+        retry=RetryPolicy(rng.choice([2, 3, 5]), 100),
+        **(rng.choice(rules) if rng.random() < 0.2 else {}),
+    )
+
+
+def _reports(machine: _Node) -> Iterator[Sequence[c.Command | Group]]:
+    """Results of 200 bytes; every 50th first attempt fails."""
+    for names in _batches(list(machine.state.leases)):
+        yield [
+            c.Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", "Busy", "try later")
+            if at % 50 == 0 and run.attempt_count == 1
+            else c.Complete(run.name, run.last_token, AttemptOutcome.SUCCEEDED, bytes(200))
+            for at, run in enumerate(machine.state.runs[name] for name in names)
+        ]
+
+
 def _fires(machine: _Node) -> Iterator[list[Group]]:
     """What is due, a group for each plan, as the ticker sends it."""
     while due := machine.state.due.jobs(machine.now_ms, HERD_BATCH):
-        alike: dict[int, Fires] = {}
+        alike: dict[planner.Answer, list[Job]] = {}
         for job in due:
-            decisions, plan = planner.due(job, machine.now_ms)
-            fires = alike.setdefault(id(plan), Fires(job.mark_time_ms, decisions, plan, [], [], []))
-            fires.names.append(job.name)
-            fires.uids.append(job.uid)
-            fires.versions.append(job.version)
-        yield list(alike.values())
+            alike.setdefault(planner.due(job, machine.now_ms), []).append(job)
+        yield [group for each in alike.items() for group in fire_groups(*each, c.SCHEMA)]
 
 
 def _grants(machine: _Node) -> Iterator[list[Group]]:

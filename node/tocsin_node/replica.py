@@ -403,7 +403,7 @@ def _let_go(held: list[State]) -> None:
     """
     state = held.pop()
     parts = []
-    for records in (state.jobs, state.runs, state.requests):
+    for records in (state.jobs, state.runs, state.requests, state.run_indexes, state.ledger):
         remaining = iter(records.values())
         while part := list(islice(remaining, FREED_AT_ONCE)):
             gc_tuning.leave_out(part)

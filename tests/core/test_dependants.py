@@ -101,7 +101,7 @@ def test_long_names_of_long_chains_stay_bounded_and_distinct(m: Machine) -> None
     names = [run.name]
     for _ in range(20):
         origin = Origin(Cause.AFTER, None, 0, 0, 0, upstream=run.name)
-        run = Run(dependants.run_name(B, run), B, 12345, 1, origin, Stage(0))
+        run = Run(dependants.run_name(B, run), B, 12345, 1, origin, Stage(0), run.template)
         names.append(run.name)
     assert len(set(names)) == len(names)
     longest = dependants.LAST_PART_CHARS_MAX + len("after-.") + 20

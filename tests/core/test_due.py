@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.machine import T0, Machine
-from tocsin_node.core.model import SECOND_MS, Job, adjusted
+from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.store.due import HEAD_STEP, STALE_MIN, Due
 
 YEAR_S = 365 * 86_400
@@ -17,7 +17,7 @@ YEAR_S = 365 * 86_400
 
 def named(template: Job, name: str, **changes: Any) -> Job:
     """A job of another name, in another phase."""
-    return adjusted(replace(template, name=name), **changes)
+    return replace(replace(template, name=name), **changes)
 
 
 class Kept:
@@ -36,13 +36,13 @@ class Kept:
         self.due.add(self.jobs[name])
 
     def fire(self, name: str, due_ms: int) -> None:
-        self.jobs[name] = adjusted(self.jobs[name], due_time_ms=due_ms)
+        self.jobs[name] = replace(self.jobs[name], due_time_ms=due_ms)
         self.due.add(self.jobs[name])
 
     def fire_together(self, names: list[str], due_ms: int | None) -> None:
-        moved = {name: adjusted(self.jobs[name], due_time_ms=due_ms) for name in names}
+        moved = {name: replace(self.jobs[name], due_time_ms=due_ms) for name in names}
         self.jobs.update(moved)
-        self.due.add_together(moved)
+        self.due.add_all(list(moved.values()))
         self.due.pass_over(2 * len(moved))
 
     def drop(self, name: str) -> None:
@@ -115,9 +115,9 @@ def test_jobs_that_fire_are_passed_over_as_they_do_where_nobody_asks_what_is_nex
     most = 0
     for at in range(0, len(names), together):
         before = jobs.looked_up
-        moved = {name: adjusted(jobs[name], due_time_ms=next_ms) for name in names[at:][:together]}
+        moved = {name: replace(jobs[name], due_time_ms=next_ms) for name in names[at:][:together]}
         jobs.update(moved)
-        due.add_together(moved)
+        due.add_all(list(moved.values()))
         due.pass_over(2 * len(moved))
         most = max(most, jobs.looked_up - before)
     jobs.looked_up = 0
@@ -137,7 +137,7 @@ def test_jobs_that_leave_one_by_one_in_order_do_not_have_the_rest_gone_through(m
     for name in names:
         before = jobs.looked_up
         due.leave(jobs[name])
-        jobs[name] = adjusted(jobs[name], due_time_ms=None)
+        jobs[name] = replace(jobs[name], due_time_ms=None)
         assert jobs.looked_up - before <= 1
     assert due.next_ms() is None
 

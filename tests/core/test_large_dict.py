@@ -25,8 +25,8 @@ def test_the_tables_of_a_state_keep_them() -> None:
         state.jobs,
         state.runs,
         state.requests,
-        state.books,
-        state.waiting.books,
+        state.run_indexes,
+        state.waiting,
         state.leases,
     ]
     for table in tables:

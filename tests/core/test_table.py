@@ -30,7 +30,6 @@ from tocsin_node.core.model import (
     ScheduleKind,
     ScopeKind,
     ZoneRules,
-    adjusted,
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected
@@ -434,7 +433,7 @@ def settle(m: Machine, wait_ms: int = 10_000) -> c.Command:
 def cancel_deleted(m: Machine) -> c.Command:
     """As if the job had more runs than the entry of its deletion cancels."""
     job = m.state.jobs[NAME]
-    put_job(m.state, adjusted(job, deleted=True))
+    put_job(m.state, replace(job, deleted=True))
     return c.CancelDeleted(NAME, job.uid, (FIRST,))
 
 

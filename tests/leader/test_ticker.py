@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tests.support.leader import JOB, T0_MS, Node, VirtualLoop, until, virtual
 from tocsin_node.core import command as c
-from tocsin_node.core.model import Job, Misfire, Outcome, Overlap, Schedule, ScheduleKind, adjusted
+from tocsin_node.core.model import Job, Misfire, Outcome, Overlap, Schedule, ScheduleKind
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.leader import ticker
@@ -158,7 +158,7 @@ async def test_an_edit_that_overtakes_a_decision_is_planned_anew() -> None:
         assert isinstance(fire, c.Fire)
         # And the other way round: the job changes while its decision is held up.
         job = node.state.jobs[JOB]
-        put_job(node.state, adjusted(job, version=job.version + 1_000))
+        put_job(node.state, replace(job, version=job.version + 1_000))
         node.engine.open.set()
         await until(lambda: len(fired(node)) == 2)
         stale = [r for _, _, r in node.engine.applied(c.Fire) if isinstance(r, Rejected)]

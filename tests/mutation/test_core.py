@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import pytest
 
+from tests.core import test_groups as cases
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
+from tests.properties.test_groups import play as play_twins
 from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
-from tests.properties.test_usual import play as play_twins
+from tests.support.machine import Machine
 from tocsin_node.core import machine
-from tocsin_node.core.fastpath import firing, usual
 from tocsin_node.core.rules import (
     alerts,
     checks,
@@ -30,7 +31,7 @@ from tocsin_node.core.rules import (
 )
 from tocsin_node.core.store import history, keys
 from tocsin_node.core.store import runs as run_store
-from tocsin_node.core.store.leases import end_runs
+from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.state import State
@@ -43,6 +44,15 @@ def play_and_fire(seed: int) -> None:
     world = play(seed)
     world.fire()
     world.check_ledger()
+
+
+def stale_fires() -> None:
+    cases.test_a_paused_job_or_an_old_version_does_not_fire(Machine())
+
+
+def removed_limit() -> None:
+    m = Machine()
+    cases.test_a_limit_of_one_holds_for_the_entry_that_removes_it(m, cases.Nodes(m))
 
 
 MUTATIONS = (
@@ -139,7 +149,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a fire is refused by a limit",
-        occurrences.fire_job,
+        occurrences.fire_all,
         "if early:",
         "if early or len(state.waiting) >= state.limits.pending_runs // 4:",
     ),
@@ -218,23 +228,25 @@ MUTATIONS = (
     ),
     Mutation(
         "a run that is held is granted again",
-        lease.blocked,
+        lease.not_ready,
         "not in (_PENDING, _RETRY_WAIT)",
         "in ()",
     ),
     Mutation(
         "two grants that exclude each other share an entry",
-        runs.grant_run,
-        " or book.excludes",
+        runs.grant_all,
+        " or spec.overlap is not _ALLOW",
         "",
     ),
     Mutation(
         "a run is granted twice in one entry",
-        runs.grant_run,
-        "run.last_token == index or ",
+        runs.grant_all,
+        "before.last_token == index or ",
         "",
     ),
-    Mutation("a run is granted early", lease.blocked, "run.ready_time_ms > now_ms", "False"),
+    Mutation(
+        "a run is granted early", lease.not_ready, "run.stage.ready_time_ms > now_ms", "False"
+    ),
     Mutation(
         "a run is granted after its cancellation",
         lease.after_failure,
@@ -256,26 +268,26 @@ MUTATIONS = (
     # -- overlap
     Mutation(
         "overlap counts finished runs",
-        occurrences._overlap,
-        "active, pending = book.active, book.pending",
-        "active, pending = book.runs, book.pending",
+        occurrences._decide,
+        "if own.active or own.pending",
+        "if own.runs",
     ),
     Mutation(
         "overlap is blind to a run that waits for its retry",
         run_store.index_run,
-        "book.enter_active(name)",
-        "book.enter_active(name) if run_state is _LEASED else None",
+        "if own.active else alone",
+        "if own.active else alone if run_state is _LEASED else ()",
     ),
     Mutation(
         "a manual trigger is absorbed",
         run_store.index_run,
-        "run.nominal_time_ms is not None and",
+        "run.origin.nominal_time_ms is not None and",
         "",
     ),
     Mutation(
         "a run that was granted covers more",
         run_store.index_run,
-        "scheduled and not run.last_token",
+        "scheduled and not stage.last_token",
         "scheduled",
     ),
     # -- the ledger
@@ -317,58 +329,57 @@ MUTATIONS = (
     ),
     Mutation(
         "a fire from another mark counts",
-        occurrences.fire_job,
-        "fire.mark_time_ms != job.mark_time_ms or",
-        "",
+        occurrences.fire_all,
+        "mark_ms != job.mark_time_ms",
+        "False",
     ),
     Mutation(
         "an occurrence is fired early",
-        occurrences.fire_job,
+        occurrences.fire_all,
         "decision.due_time_ms > now_ms",
         "False",
     ),
     Mutation(
         "the mark goes ahead of time",
-        occurrences.fire_job,
+        occurrences.fire_all,
         "early = plan.mark_time_ms > now_ms",
         "early = False",
     ),
     Mutation(
         "ranges that differ are merged",
         Ledger.add,
-        "self.what == what",
-        "self.what[1:] == what[1:]",
+        "(self.outcome, self.run",
+        "(what[0], self.run",
     ),
     Mutation(
         "a job that has used up its runs goes on",
-        occurrences.decide_each,
-        "0 < max_runs <= run_count",
+        occurrences._decide,
+        "0 < spec.max_runs <= run_count",
         "False",
     ),
     # -- limits
     Mutation(
         "one more is held than a limit allows",
         limits.refused_by,
-        "state.held_in(scope) >= most",
-        "state.held_in(scope) > most",
+        "counter.held >= most",
+        "counter.held > most",
     ),
     Mutation(
         "limits are checked before the entry and not in it",
-        lease.blocked,
-        "if not limits.is_limited(",
-        "if any(cell.granted_index == state.index for cell in book.cells) "
-        "or not limits.is_limited(",
+        runs.grant_all,
+        "if scopes:",
+        "if scopes and all(each.granted_index != index for each, _ in scopes):",
     ),
     Mutation(
         "two holders of a limit of one share an entry",
-        runs.grant_run,
-        "if cell.alone_index == index or (",
+        limits.spend,
+        "if counter.alone_index == index or (",
         "if False and (",
     ),
     Mutation(
         "a lease that ended is still counted",
         run_store.unindex_run,
-        "cell.held -= 1",
+        "state.queue_leases.release(spec.queue)",
         "pass",
     ),
     Mutation(
@@ -424,8 +435,8 @@ MUTATIONS = (
     ),
     Mutation(
         "a run starts after its deadline",
-        lease.blocked,
-        "book.template.start_deadline_ms is not None",
+        lease.not_ready,
+        "run.template.start_deadline_ms is not None",
         "False",
     ),
     Mutation(
@@ -451,14 +462,14 @@ MUTATIONS = (
     Mutation(
         "a deleted job does not wait for its lease",
         runs.drop_if_gone,
-        "all(checks.ended(state.runs[run]) for run in state.runs_by_job.get(name, ()))",
+        "state.is_idle(job)",
         "True",
     ),
     Mutation(
         "retention drops a run that is active",
         run_store.retain,
-        "next(iter(book.done or book.failed))",
-        "next(iter(book.runs))",
+        "next(iter(own.done or own.failed))",
+        "next(iter(own.runs))",
     ),
     Mutation(
         "a repeated request is done again", checks.known_request, "if known is None:", "if True:"
@@ -471,78 +482,56 @@ MUTATIONS = (
     ),
     Mutation(
         "a definition goes while a run has it",
-        run_store.forget_runs,
-        "leave_version(state, job, run.version)",
+        run_store.drop_run,
+        "leave_version(state, state.jobs[run.job], run.version)",
         "state.versions.pop((run.job, run.version), None)",
     ),
     Mutation("time goes back", State.begin_entry, "max(self.time_ms, stamp_ms)", "stamp_ms"),
-    # -- what hands a run of many back to the rule for one
+    Mutation("a stale token succeeds", runs.succeed_all, " or before.lease.token != token", ""),
+    Mutation("a queue's limit is ignored", limits.applicable, "state.gates or ", ""),
+    Mutation("an edited job limit is ignored", put_job, "changed and job.name in", "None in"),
+    Mutation("too many runs are kept", runs._after_end, "retain(state, own)", "pass"),
+    Mutation("a paused job fires", occurrences.fire_all, "job.paused", "False", stale_fires),
+    Mutation(
+        "an old version fires", occurrences.fire_all, "or version != job.version", "", stale_fires
+    ),
+    Mutation(
+        "a removed limit of one is passed",
+        limits.applicable,
+        "state.alone_index == state.index",
+        "False",
+        removed_limit,
+    ),
+    # -- records that the runs of a group share
     *(
-        Mutation(f"of many at a time, {name}", function, old, new, seeds(play_twins, SEEDS))
+        Mutation(f"in a group, {name}", function, old, new, seeds(play_twins, SEEDS))
         for name, function, old, new in (
-            ("a paused job fires", usual._is_due, "and not phase.paused", ""),
-            ("an old definition fires", usual._fire_herds, "or seen_version != version", ""),
-            ("an old one that has a book fires", usual._due_jobs, "or job.version != version", ""),
+            ("a run is made twice", occurrences._decide, "run.name not in state.runs", "True"),
             (
-                "one fires from another mark",
-                usual._is_due,
-                "phase.mark_time_ms == group.mark_time_ms",
-                "True",
+                "a run ends as another did",
+                runs.succeed_all,
+                "shared.get(id(before))",
+                "next(iter(shared.values()), None)",
             ),
-            ("a run is made twice", usual._fire_others, "or job.name + last_part in runs", ""),
-            ("a job fires twice", usual.fire_all, "len(set(names))", "len(names)"),
-            ("one overlaps", usual._fire_others, "(book.pending or book.active)", "book.pending"),
+            ("a retry is held as a first attempt", runs.grant_all, " if is_new else None", ""),
             (
-                "one has a book and a herd",
-                usual._fire_herds,
-                "books and job.name in books",
-                "False",
+                "a lease has another job's duration",
+                runs.grant_all,
+                "(before.ready_time_ms, spec.lease_duration_ms)",
+                "before.ready_time_ms",
             ),
-            ("one overlaps in its herd", State.is_idle, "run_under_way(job, self.runs)", "None"),
-            ("a job has two in its herd", usual._is_over, "!= state.index", "> -1"),
-            ("a book closes too soon", run_store.close_book, "run.version != job.version or", ""),
-            ("one starts early", usual._granted, "and before.ready_time_ms <= now_ms", ""),
-            ("one is held twice", usual._granted, "and before.last_token != index", ""),
-            ("one is named twice", usual.grant_all, "len(set(names))", "len(names)"),
-            ("a limit of one is passed", usual.grant_all, "state.alone_index == index", "False"),
-            ("a gate is passed", State.has_gate, "queue in queues or", ""),
-            ("a job has two", usual._grant_alike, "or book.granted_index == index", ""),
-            ("a stale token counts", usual._succeed_alike, "or after.last_token != token", ""),
             (
-                "one ends as others did",
-                usual._succeed_alike,
-                "run.stage is not before",
-                "not after",
-            ),
-            ("one is held as others", usual._grant_alike, "run.stage is not before", "not after"),
-            (
-                "one writes into what is known of others",
+                "a shared ledger is changed",
                 history._own_ledger,
                 "ledger.epoch != state.captures",
                 "False",
             ),
             (
-                "one has the ledger of another",
-                firing.begin_herds,
-                "job.phase is not before",
-                "before is None",
+                "listeners miss a change",
+                run_store.move_run,
+                "state.changed_runs[run.name] = run",
+                "run; state.changed_runs.setdefault(run.name, run)",
             ),
-            (
-                "one of several that has not ended is passed over",
-                usual._are_over,
-                "last.under_way or",
-                "",
-            ),
-            ("a time is decided twice", usual._fire_herds, "<= group.mark_time_ms", "< 0"),
-            ("nothing comes after", usual._follows, "job in state.dependants or", ""),
-            ("nobody is told that all is well", usual._follows, "or job in state.failing", ""),
-            (
-                "who listens misses one",
-                run_store.put_run,
-                "state.changed_runs[name] = run",
-                "state.changed_runs.setdefault(name, run)",
-            ),
-            ("too many are kept", end_runs, "is_deep or herd.depth > most", "False"),
         )
     ),
 )

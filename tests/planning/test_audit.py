@@ -16,7 +16,6 @@ from tocsin_node.core.model import (
     Schedule,
     ScheduleKind,
     Window,
-    adjusted,
 )
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.history import begin_ledger
@@ -128,7 +127,7 @@ def test_a_mark_that_moves_without_an_outcome_is_a_hole(m: Machine) -> None:
     m.create()
     m.due()
     job = m.state.jobs[NAME]
-    put_job(m.state, adjusted(job, mark_time_ms=job.mark_time_ms + 20_000))
+    put_job(m.state, replace(job, mark_time_ms=job.mark_time_ms + 20_000))
     (fault,) = audited(m).faults
     assert (fault.kind, fault.count) == (FaultKind.HOLE, 2)
 

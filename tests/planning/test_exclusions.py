@@ -21,7 +21,6 @@ from tocsin_node.core.model import (
     Schedule,
     ScheduleKind,
     Window,
-    adjusted,
 )
 from tocsin_node.planning import exclusions, planner
 from tocsin_node.schedule import Timetable, exclusion_of
@@ -252,7 +251,7 @@ def test_three_months_of_seconds_are_decided_in_few_commands(
         commands += 1
         assert len(decisions) <= 2 * planner.DECISIONS_MAX
         assert plan.mark_time_ms > late.mark_time_ms
-        late = adjusted(
+        late = replace(
             late,
             mark_time_ms=plan.mark_time_ms,
             next_time_ms=plan.next_time_ms,
@@ -289,7 +288,7 @@ def test_every_time_is_decided_once_as_a_walk_over_them_says() -> None:
                 assert decisions, told
                 for decision in decisions:
                     seen += _checked(one, exclusion, table, decision, now_ms=now_ms, told=told)
-                one = adjusted(
+                one = replace(
                     one,
                     mark_time_ms=plan.mark_time_ms,
                     next_time_ms=plan.next_time_ms,

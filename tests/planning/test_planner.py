@@ -16,7 +16,6 @@ from tocsin_node.core.model import (
     Phase,
     Schedule,
     ScheduleKind,
-    adjusted,
 )
 from tocsin_node.planning import planner
 from tocsin_node.schedule import Timetable
@@ -119,7 +118,7 @@ def test_long_outages_are_counted_up_to_a_floor() -> None:
 
 
 def test_an_edit_while_paused_skips_what_the_pause_passed_over() -> None:
-    paused = adjusted(job(), paused=True)
+    paused = replace(job(), paused=True)
     (decision,), plan = planner.settle(paused, T0 + 35_000)
     assert (decision.occurrence_ms, decision.behind_outcome) == (None, Outcome.SKIPPED)
     assert (decision.behind_from_ms, decision.behind_to_ms) == (T0 + 10_000, T0 + 30_000)
@@ -133,7 +132,7 @@ def test_an_edit_with_more_than_an_entry_can_settle_has_to_wait() -> None:
 
 
 def test_a_resumed_job_leaves_to_the_ticker_what_an_entry_cannot_hold() -> None:
-    behind = adjusted(job(every_s=1, misfire_grace_ms=10_000_000), paused=True)
+    behind = replace(job(every_s=1, misfire_grace_ms=10_000_000), paused=True)
     decisions, plan = planner.resume(behind, T0 + 2_000_000)
     assert len(decisions) == planner.SETTLE_MAX
     assert plan == Plan(T0 + 1_000_000, T0 + 1_001_000, T0 + 1_001_000)
@@ -172,7 +171,7 @@ def test_a_long_catch_up_is_decided_in_several_commands_and_comes_to_the_same() 
         assert len(decisions) <= planner.DECISIONS_MAX
         missed += sum(each.behind_count for each in decisions)
         runs += [each.occurrence_ms for each in decisions if each.occurrence_ms is not None]
-        started = adjusted(
+        started = replace(
             started,
             mark_time_ms=plan.mark_time_ms,
             next_time_ms=plan.next_time_ms,

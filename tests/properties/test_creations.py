@@ -1,4 +1,4 @@
-"""Many new jobs at once and one by one: what creations.py does is what core/rules/jobs.py does.
+"""Many new jobs at once and one by one: what fastpath/jobs.py does is what rules/jobs.py does.
 
 The batches are made as a leader makes them, and meet a state that may have moved on since.
 """

@@ -19,10 +19,10 @@ from tests.properties.world import World, held_in
 from tocsin_node.core import snapshot as snapshot_module
 from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState
+from tocsin_node.core.rules.lease import blocked
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
 from tocsin_node.core.store.jobs import put_job
-from tocsin_node.core.store.runs import close_books, find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import apply_payloads
 
@@ -44,39 +44,34 @@ def replay(log: list[tuple[int, int, list[bytes]]], state: State) -> State:
     return state
 
 
-def indexes(state: State, *, books: bool = True) -> dict[str, object]:
-    """What follows from the records and is not in a snapshot, but for the order of ordered sets.
-
-    Args:
-        books: also what the books of jobs hold; from then on each job with runs has one.
-    """
-    sets = ("runs", "pending", "active", "excluding", "done", "failed")
+def indexes(state: State) -> dict[str, object]:
+    """What is derived from the records, ignoring the order of ordered sets."""
+    sets = ("runs", "pending", "scheduled", "active", "excluding", "done", "failed")
     read = ("runs_by_job", "pending", "active", "excluding")
-    numbers = ("scheduled_count", "excluding_count", "held")
+    numbers = ("max_held", "held")
     jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
     walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
     assert sorted(walked) == jobs, "both ways to read what is due find the same"
     going = [run for run in state.runs.values() if run.state not in FINAL_STATES]
     waiting = sorted(run.name for run in going if run.state is not RunState.LEASED)
     assert sorted(state.waiting) == waiting
-    assert len(state.waiting) == len(waiting), "those of herds are counted apart"
     unfinished = state.unfinished()
     assert len(unfinished) == len(set(unfinished)), "each is named once"
     assert {run.name for run in going} <= set(unfinished)
     found = {
         name: [set(getattr(state, each).get(name, ())) for each in read] for name in state.jobs
     }
-    opened = {
-        name: book for name in state.jobs if books and (book := find_book(state, name)) is not None
-    }
     return {
         "read": found,
-        "books": {
-            name: [set(getattr(book, field)) for field in sets]
-            + [getattr(book, field) for field in numbers]
-            for name, book in opened.items()
+        "run_indexes": {
+            name: [set(getattr(own, field)) for field in sets]
+            + [getattr(own, field) for field in numbers]
+            for name, own in state.run_indexes.items()
+            if own.runs
         },
         "due": jobs,
+        "failed": {job: list(names) for job, names in state.failed.items()},
+        "usage": [getattr(state.usage, name) for name in type(state.usage).__slots__],
         "alerts": state.alerts.raised,
         "waiting": waiting,
         "held": held_in(state),
@@ -91,7 +86,6 @@ def indexes(state: State, *, books: bool = True) -> dict[str, object]:
                 "subscriptions",
                 "calendar_jobs",
                 "wide_active",
-                "failed",
                 "failed_count",
                 "strays",
                 "calendar_uses",
@@ -128,12 +122,11 @@ def test_nothing_depends_on_what_a_node_was_asked(seed: int) -> None:
     for entry in world.log:
         replay([entry], state)
         match chance.randrange(50):
-            case 0:
-                close_books(state)
             case 1:
                 state = restore(snapshot(state))
-            case number if number < 20 and state.jobs:
-                find_book(state, chance.choice(list(state.jobs)))
+            case number if number < 20:
+                for name in state.waiting:
+                    blocked(state, state.runs[name], now_ms=state.time_ms)
     assert snapshot(state) == snapshot(world.state), f"seed {seed}"
 
 

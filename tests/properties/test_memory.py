@@ -17,9 +17,19 @@ from msgspec.structs import replace
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Limits, Overlap, ScopeKind
-from tocsin_node.core.store import alerts, feed, fences, interning, ledger, requests, state
-from tocsin_node.core.store.book import Book, Finished
+from tocsin_node.core.store import (
+    alerts,
+    counters,
+    feed,
+    fences,
+    interning,
+    ledger,
+    requests,
+    state,
+    usage,
+)
 from tocsin_node.core.store.due import Due
+from tocsin_node.core.store.run_index import Finished, RunIndex
 from tocsin_node.core.store.state import State
 
 JOBS = [f"default/j{number}" for number in range(6)]
@@ -27,6 +37,7 @@ LIMITS = replace(
     Limits(), runs_per_job=3, finished_runs=30, request_ids=20, ledger_window_ms=600_000
 )
 STORES = (alerts.Alerts, feed.ChangeFeed, fences.Fences, interning.Interner, requests.Requests)
+STORES += (counters.LeaseCounters, usage.Usage)
 CONTAINERS = (dict, list, deque, OrderedDict, Due, Finished)
 
 
@@ -112,7 +123,7 @@ def weight(one: Any) -> int:
         return sum(weight(getattr(one, name)) for name in State.__slots__)
     if isinstance(one, ledger.Ledger):
         return len(one.ranges) + len(one.spans)
-    if isinstance(one, Book):
+    if isinstance(one, RunIndex):
         return sum(
             len(names) for names in (one.runs, one.pending, one.active, one.done, one.failed)
         )

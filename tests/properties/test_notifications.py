@@ -94,13 +94,13 @@ class Told(World):
                         self.kinds["dropped"] += 1
                         continue
                     assert told[name, kind, subject, run_name] == 1, (name, kind, run_name)
-            book = state.books.get(name)
-            if book is not None:
+            indexed = state.run_indexes.get(name)
+            if indexed is not None:
                 by_hand = sum(
                     state.runs[each].event is None or state.runs[each].hand_retry_count > 0
-                    for each in (*book.pending, *book.active)
+                    for each in (*indexed.pending, *indexed.active)
                 )
-                assert len(book.pending) + len(book.active) - by_hand <= BOUND
+                assert len(indexed.pending) + len(indexed.active) - by_hand <= BOUND
         assert (not state.failing) or state.subscriptions
 
     def check_run(self, run: Run) -> None:

@@ -92,7 +92,8 @@ class Era:
 
 def held_in(state: State) -> dict[Scope, int]:
     """How many live leases each scope has that has any."""
-    scopes = [*state.cells._cells, *((ScopeKind.JOB, name) for name in state.jobs)]
+    scopes = [(kind, name) for kind, names in state.counters.items() for name in names]
+    scopes += [(ScopeKind.JOB, name) for name in state.jobs]
     return {scope: count for scope in scopes if (count := state.held_in(scope))}
 
 

@@ -12,11 +12,9 @@ from tocsin_node.core.model import (
     Job,
     JobSpec,
     Origin,
-    Phase,
     Run,
     RunState,
     Stage,
-    adjusted,
     changed,
 )
 from tocsin_node.core.store.jobs import put_job
@@ -43,9 +41,10 @@ RUN = Run(
         create_time_ms=NOON_MS + 600,
         create_index=9,
     ),
+    template=SPEC,
     stage=Stage(revision=9, state=RunState.FAILED, end_time_ms=NOON_MS + 60_000),
 )
-JOB = Job("prod/ny", SPEC, Phase(7, 7, 0, 0, 0, 0, 0))
+JOB = Job("prod/ny", SPEC, 7, 7, 0, 0, 0, 0, 0)
 
 
 @pytest.mark.parametrize(
@@ -143,7 +142,7 @@ def test_jobs_are_found_by_where_they_stand() -> None:
     state = State()
     spec = replace(SPEC, must_succeed_within_ms=1_000)
     watch = AlertState(0, alert_time_ms=5, alert_index=9)
-    job = adjusted(replace(JOB, template=spec, watch=watch), paused=True)
+    job = replace(replace(JOB, template=spec, watch=watch), paused=True)
     put_job(state, job)
     put_run(state, RUN)
     wanted = job_filter("paused=true alert=true dead_letters=true", Violations())

@@ -10,6 +10,7 @@ a byte that no command can begin with, and groups have tags of their own.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import ClassVar
 
 import msgspec
 
@@ -56,6 +57,21 @@ class Fires(Group, frozen=True, tag=1):
     uids: list[int]
     versions: list[int]
 
+    def marks(self) -> list[int]:
+        """The mark that the leader saw for each job."""
+        return [self.mark_time_ms] * len(self.names)
+
+
+class MixedFires(Fires, frozen=True, tag=80):
+    """Fires of jobs whose marks differ, as they do until each job's first occurrence."""
+
+    schema: ClassVar[int] = 5
+
+    mark_times_ms: list[int]
+
+    def marks(self) -> list[int]:
+        return self.mark_times_ms
+
 
 class Grants(Group, frozen=True, tag=2):
     """Grants to one worker process."""
@@ -73,7 +89,7 @@ class Successes(Group, frozen=True, tag=3):
     results: list[bytes]  # one each, or none at all
 
 
-AnyGroup = Commands | Fires | Grants | Successes
+AnyGroup = Commands | Fires | MixedFires | Grants | Successes
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[list[AnyGroup]] = msgspec.msgpack.Decoder(list[AnyGroup])
@@ -131,8 +147,8 @@ def single_commands(payload: bytes) -> list[AnyCommand]:
     for one in unpack(payload):
         if isinstance(one, Fires):
             found += [
-                Fire(name, uid, version, one.mark_time_ms, one.decisions, one.plan)
-                for name, uid, version in zip(one.names, one.uids, one.versions, strict=True)
+                Fire(*seen, one.decisions, one.plan)
+                for seen in zip(one.names, one.uids, one.versions, one.marks(), strict=True)
             ]
         elif isinstance(one, Grants):
             found += [Grant(run, one.worker_id, one.instance_id) for run in one.runs]

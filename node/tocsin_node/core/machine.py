@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tocsin_node.core.batch import Fires, Grants, Group, Successes
+from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.command import (
     AdvanceFence,
     AdvanceWide,
@@ -69,7 +69,7 @@ from tocsin_node.core.command import (
     UpdateJob,
     UseSchema,
 )
-from tocsin_node.core.fastpath import creations, usual
+from tocsin_node.core.fastpath.jobs import create_jobs
 from tocsin_node.core.model import Restored, Term, TimeBase, release_order
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
@@ -204,7 +204,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,
     ApplyJobs: jobs.apply_jobs,
-    CreateJobs: creations.create_jobs,
+    CreateJobs: create_jobs,
     SetCalendar: calendars.set_calendar,
     DeleteCalendar: calendars.delete_calendar,
     ReplanJob: jobs.replan_job,
@@ -246,7 +246,8 @@ _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
 }
 
 _GROUP_HANDLERS: dict[type[Group], Callable[[State, Any], list[Result]]] = {
-    Fires: lambda state, group: usual.fire_all(state, group, occurrences.fire_job),
-    Grants: lambda state, group: usual.grant_all(state, group, runs.grant_run),
-    Successes: lambda state, group: usual.succeed_all(state, group, runs.succeed),
+    Fires: occurrences.fire_all,
+    MixedFires: occurrences.fire_all,
+    Grants: runs.grant_all,
+    Successes: runs.succeed_all,
 }

@@ -11,13 +11,9 @@ from __future__ import annotations
 import enum
 import functools
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any
 
 import msgspec
-
-if TYPE_CHECKING:
-    from tocsin_node.core.store.herd import Herd, Trail
-    from tocsin_node.core.store.ledger import Ledger
 
 DEFAULT_NAMESPACE = "default"
 SECOND_MS = 1_000
@@ -26,22 +22,6 @@ DAY_MS = 24 * 3_600 * SECOND_MS
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An immutable record. Nothing in it refers back to it, hence no garbage collection."""
-
-
-class _Indexed(Record, frozen=True):
-    """A record whose last fields are the state's own notes; two records do not differ by them."""
-
-    notes_count: ClassVar[int]
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, type(self)):
-            return NotImplemented
-        return self._said() == other._said()
-
-    __hash__ = None  # type: ignore[assignment]
-
-    def _said(self) -> tuple[object, ...]:
-        return msgspec.structs.astuple(self)[: -self.notes_count]
 
 
 class ScheduleKind(enum.StrEnum):
@@ -309,11 +289,11 @@ class AlertState(Record, frozen=True):
     alert_index: int = 0  # log index of the alert
 
 
-class Phase(_Indexed, frozen=True):
-    """How far a job is; one object for the jobs that were made together and fire alike."""
+class Job(Record, frozen=True):
+    """A job's definition and its position in its schedule. Snapshots store it by column."""
 
-    notes_count = 2
-
+    name: str  # namespace/job
+    template: JobSpec  # the definition without its payload; equal ones may be shared
     uid: int  # log index of its creation
     version: int  # log index of its last change
     create_time_ms: int
@@ -327,78 +307,8 @@ class Phase(_Indexed, frozen=True):
     pause_note: str = ""
     deleted: bool = False  # a tombstone: kept until its last lease ends
     run_count: int = 0  # occurrences that got a run of their own or were covered
-    ledger: Ledger | None = None  # None: it has decided nothing; elsewhere on disk
-    trail: Trail | None = None  # its runs while it has no book; on no disk
-
-
-class Job(Record, frozen=True):
-    """What is its own, and its phase; that reads as if it was its own."""
-
-    name: str  # namespace/job
-    template: JobSpec  # but for the payload, and shared by all jobs that are defined alike
-    phase: Phase
     payload: bytes = b""
     watch: AlertState | None = None  # None: it need not succeed within any time
-
-    @property
-    def uid(self) -> int:
-        return self.phase.uid
-
-    @property
-    def version(self) -> int:
-        return self.phase.version
-
-    @property
-    def create_time_ms(self) -> int:
-        return self.phase.create_time_ms
-
-    @property
-    def update_time_ms(self) -> int:
-        return self.phase.update_time_ms
-
-    @property
-    def anchor_time_ms(self) -> int:
-        return self.phase.anchor_time_ms
-
-    @property
-    def version_mark_time_ms(self) -> int:
-        return self.phase.version_mark_time_ms
-
-    @property
-    def mark_time_ms(self) -> int:
-        return self.phase.mark_time_ms
-
-    @property
-    def next_time_ms(self) -> int | None:
-        return self.phase.next_time_ms
-
-    @property
-    def due_time_ms(self) -> int | None:
-        return self.phase.due_time_ms
-
-    @property
-    def paused(self) -> bool:
-        return self.phase.paused
-
-    @property
-    def pause_note(self) -> str:
-        return self.phase.pause_note
-
-    @property
-    def deleted(self) -> bool:
-        return self.phase.deleted
-
-    @property
-    def run_count(self) -> int:
-        return self.phase.run_count
-
-    @property
-    def ledger(self) -> Ledger | None:
-        return self.phase.ledger
-
-    @property
-    def trail(self) -> Trail | None:
-        return self.phase.trail
 
     @property
     def spec(self) -> JobSpec:
@@ -498,10 +408,8 @@ class Stage(Record, frozen=True):
     hand_retry_count: int = 0  # times it was made to wait again after its end
 
 
-class Run(_Indexed, frozen=True):
+class Run(Record, frozen=True):
     """What is its own, and what it shares with others; that reads as if it was its own."""
-
-    notes_count = 1
 
     name: str  # namespace/job/20261129T070000Z or namespace/job/manual-<request id>
     job: str
@@ -509,8 +417,8 @@ class Run(_Indexed, frozen=True):
     version: int  # of the job's definition that it executes
     origin: Origin
     stage: Stage
+    template: JobSpec  # that version, without its payload; not in snapshots
     result: bytes = b""
-    herd: Herd | None = None  # None: its job has a book, which knows more of it; on no disk
 
     @property
     def cause(self) -> Cause:
@@ -770,14 +678,11 @@ def new_run(job: Job, name: str, origin: Origin, stage: Stage | None = None) -> 
     Args:
         stage: `first_stage`, as one object for runs that begin alike.
     """
-    return Run(name, job.name, job.uid, job.version, origin, stage or first_stage(origin))
+    return Run(
+        name, job.name, job.uid, job.version, origin, stage or first_stage(origin), job.template
+    )
 
 
 def changed(run: Run, **changes: Any) -> Run:
     """The run at another stage."""
     return msgspec.structs.replace(run, stage=msgspec.structs.replace(run.stage, **changes))
-
-
-def adjusted(job: Job, **changes: Any) -> Job:
-    """The job in another phase."""
-    return msgspec.structs.replace(job, phase=msgspec.structs.replace(job.phase, **changes))

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
-from msgspec.structs import replace
 
 from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
 from tocsin_node.core.command import SCHEMA
@@ -30,7 +29,6 @@ from tocsin_node.core.model import (
     JobSpec,
     Limits,
     Origin,
-    Phase,
     Range,
     Record,
     Request,
@@ -44,9 +42,10 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
-from tocsin_node.core.store.jobs import add_jobs, is_indexed
+from tocsin_node.core.store.jobs import add_jobs
 from tocsin_node.core.store.ledger import SHARED, Ledger
-from tocsin_node.core.store.runs import close_books, index_run, new_book
+from tocsin_node.core.store.run_index import added
+from tocsin_node.core.store.runs import index_run, new_index
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
@@ -96,7 +95,7 @@ class Captured:
         self._zones = _Rows(state.zones, state.zones.values())
         self._calendars = _Rows(state.calendars.values())
         self._calendar_versions = _Rows(state.calendar_versions, state.calendar_versions.values())
-        self._jobs = _Rows(state.jobs.values())
+        self._jobs = _Rows(state.jobs.values(), map(state.ledger.get, state.jobs))
         self._versions = _Rows(state.versions, state.versions.each())
         self._runs = _Rows(state.runs.values())
         self._requests = _Rows(state.requests, state.requests.values())
@@ -130,12 +129,12 @@ class Captured:
         past = ((*key, version.spec) for key, version in self._versions.all())
         yield from self._encode_all("versions", past)  # before ledgers that name them
         templates = _Templates()
-        for (jobs,) in self._jobs.pieces():
+        for jobs, kept in self._jobs.pieces():
             yield from self._encode_all(
                 "templates", templates.add(jobs)
             )  # before jobs that have them
             yield from self._encode_rows("jobs", jobs, templates.columns_of)
-            ledgers = [(job.name, job.ledger) for job in jobs if job.ledger is not None]
+            ledgers = [(job.name, one) for job, one in zip(jobs, kept, strict=True) if one]
             rows = ((name, one.floor_ms, one.ranges, one.spans) for name, one in ledgers)
             yield from self._encode_all("ledger", rows)
         for ids, requests in self._requests.pieces():
@@ -261,7 +260,7 @@ class _Runs(Record, frozen=True):
     stage: list[int]
     result: list[bytes]
 
-    def each(self) -> Iterator[Run]:
+    def each(self, templates: Iterable[JobSpec]) -> Iterator[Run]:
         """The runs themselves."""
         count = len(self.name)
         return map(
@@ -272,6 +271,7 @@ class _Runs(Record, frozen=True):
             _each(self.version, count),
             [self.origins[place] for place in _each(self.origin, count)],
             [self.stages[place] for place in _each(self.stage, count)],
+            templates,
             _each(self.result, count),
         )
 
@@ -428,12 +428,11 @@ def restore_chunks(
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            close_books(state)
+            state.usage.sort()
             state.quotas.configure(state.access.namespaces.values(), state.waiting)
             state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
-            state.loaded_indexed.clear()
             return state
         if section.name not in _LOADERS:
             raise msgspec.DecodeError(f"unknown snapshot section {section.name!r}")
@@ -443,7 +442,7 @@ def restore_chunks(
 
 
 def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
-    """The runs in a snapshot that a worker held, without building the state.
+    """The runs in a snapshot that a worker held, without their definitions.
 
     Raises as `restore_chunks`.
     """
@@ -454,7 +453,8 @@ def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "runs":
-            yield from (run for run in decode_runs(section.rows).each() if run.lease is not None)
+            runs = decode_runs(section.rows).each(repeat(JobSpec("")))
+            yield from (run for run in runs if run.lease is not None)
 
 
 def snapshot(state: State) -> bytes:
@@ -480,11 +480,7 @@ def _split(data: bytes) -> Iterator[bytes]:
 
 
 def _load_templates(state: State, templates: list[JobSpec]) -> None:
-    first = len(state.loaded_templates)
     state.loaded_templates += map(state.interner.template, templates)
-    state.loaded_indexed.update(
-        number for number, each in enumerate(templates, first) if is_indexed(each)
-    )
 
 
 def _load_jobs(state: State, rows: _Jobs) -> None:
@@ -523,25 +519,14 @@ def _load_jobs(state: State, rows: _Jobs) -> None:
             Job,
             rows.name,
             _each(templates, count),
-            _phases(zip(*columns, strict=True)),
+            *columns,
             _each(rows.payload, count),
             _each(rows.watch, count),
         )
     )
-    add_jobs(state, rows.name, jobs, indexed=not state.loaded_indexed.isdisjoint(rows.template))
+    add_jobs(state, rows.name, jobs)
     if rows.deleted != [False]:
         state.tombstones.update((job.name, None) for job in jobs if job.deleted)
-
-
-def _phases(rows: Iterable[tuple[Any, ...]]) -> Iterator[Phase]:
-    """What rows say, as one object for all that are equal."""
-    known: dict[tuple[Any, ...], Phase] = {}
-    before: tuple[Any, ...] = ()
-    for row in rows:
-        if row != before:  # neighbours are mostly alike
-            before = row
-            phase = known.get(row) or known.setdefault(row, Phase(*row))
-        yield phase
 
 
 def _each(values: list[_T], count: int) -> list[_T]:
@@ -560,23 +545,20 @@ def _sums(bases: list[int], since: list[int]) -> list[int]:
 def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
     name, version, spec = row
     state.versions[name, version] = PastVersion(spec, 0)  # until those that refer to it are loaded
+    state.usage.payload_bytes += len(spec.payload)
     use_calendars(state, spec, +1)
 
 
 def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
     before: tuple[object, ...] | None = None
-    known: dict[int, tuple[Phase, Phase]] = {}  # with this ledger, by the one without
     for name, floor_ms, ranges, spans in rows:
         if before != (floor_ms, ranges, spans):  # else they always fired together
-            before, known = (floor_ms, ranges, spans), {}
+            before = floor_ms, ranges, spans
             ledger = Ledger(floor_ms, spans, SHARED)
             ledger.fill(ranges)
             versions = ledger.versions()
         job = state.jobs[name]
-        bare = job.phase
-        if id(bare) not in known:
-            known[id(bare)] = replace(bare, ledger=ledger), bare
-        state.jobs[name] = replace(job, phase=known[id(bare)][0])
+        state.ledger[job.name] = ledger
         for version in versions:
             if version != job.version:
                 state.versions[name, version].uses += 1
@@ -585,18 +567,26 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
 def _load_runs(state: State, rows: _Runs) -> None:
     jobs = [state.jobs[name] for name in rows.job]
     rows.job[:] = [job.name for job in jobs]  # the same object
-    for run, job in zip(rows.each(), jobs, strict=True):
+    templates = [
+        job.template
+        if version == job.version
+        else state.interner.template(state.definition(job.name, version))
+        for job, version in zip(jobs, _each(rows.version, len(jobs)), strict=True)
+    ]
+    for run, job in zip(rows.each(templates), jobs, strict=True):
         state.runs[run.name] = run
-        book = state.books.get(job.name) or new_book(state, job.name)
-        book.enter(run.name)
+        state.usage.change_run(None, run)
+        own = state.run_indexes.get(job.name) or new_index(state, job)
+        own.runs = added(own.runs, run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
         if run.state not in FINAL_STATES:
-            index_run(state, run)
+            index_run(state, own, run)
 
 
 def _load_finished(state: State, name: str) -> None:
-    index_run(state, state.runs[name])
+    run = state.runs[name]
+    index_run(state, state.run_indexes[run.job], run)
 
 
 def _load_requests(state: State, rows: _Requests) -> None:

@@ -22,21 +22,20 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from tocsin_node.core.batch import Fires
+from tocsin_node.core.batch import Fires, MixedFires
 from tocsin_node.core.command import ReplanJob, ReplanZones
-from tocsin_node.core.model import SECOND_MS, Job, Phase
+from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
 
-BATCH_MAX = 250  # applying a batch is one step of every event loop
+BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 BACKLOG_MAX = 10_000  # due jobs that are read from the state at a time
 WALK_STEP = 500  # names looked at in one step, while jobs are left alone that stay due
 SLICE_MS = 4  # planning between two turns of the event loop
-SLICE_STEPS = 10  # jobs between two looks at the clock
 CROWDED_MS = 20  # longest sleep when more jobs are due within a second than are looked at
 NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
@@ -70,7 +69,6 @@ class Ticker(LeaderLoop):
         self._proposer = proposer or replica
         self._may_plan_zones = may_plan_zones
         self._backlog: deque[Job] = deque()
-        self._edited = False  # some job, since the backlog was read; else only fires change them
         self._in_flight: set[str] = set()  # jobs with a decision on its way; asked, never walked
         self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
         self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
@@ -94,7 +92,6 @@ class Ticker(LeaderLoop):
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and (changes.jobs or (self._full and changes.runs)):
-            self._edited = self._edited or changes.anew or changes.state.has_edits
             if changes.state.alerts.unplannable:
                 self._clear_alerts(changes)
             self._wake.set()
@@ -141,7 +138,7 @@ class Ticker(LeaderLoop):
         Jobs that are left alone stay due, and all of them come before the others. So as soon as
         there are any, due jobs are gone through in steps; if there are many, with pauses.
         """
-        state, in_flight, self._edited = self._replica.state, self._in_flight, False
+        state, in_flight = self._replica.state, self._in_flight
         self._release_retries()
         if not self._unplannable:
             self._look_ms = now_ms = self._replica.clock.now_ms()
@@ -171,52 +168,40 @@ class Ticker(LeaderLoop):
         """Decides jobs of the backlog, giving way to the rest of the node between slices."""
         jobs, clock, backlog = self._replica.state.jobs, self._replica.clock, self._backlog
         in_flight, left_alone = self._in_flight, self._unplannable
-        groups = _Groups()
-        replans: list[Step] = []
-        count = steps = 0
+        groups: dict[int, tuple[planner.Answer, list[Job]]] = {}  # by the identity of the answer
+        steps: list[Step] = []
+        count = 0
         began_ms, now_ms = clock.elapsed_ms(), clock.now_ms()
-        usual = self._is_usual()
+        cached = self._may_use_cache()
         while backlog and count < most:
-            if usual and (taken := self._plan_known(most - count, now_ms, groups)):
-                count += taken  # what is known takes no time
-                continue
             job = backlog.popleft()
             name = job.name
-            if name in in_flight or (self._edited and jobs.get(name) is not job):
+            if name in in_flight or jobs.get(name) is not job:
                 continue  # it changed since it was found due; if it still is, it is found again
             if left_alone and left_alone.get(name) is job:
                 continue
-            decided = self._decide(job, now_ms)
-            steps += 1
-            if steps % SLICE_STEPS == 0 and clock.elapsed_ms() - began_ms >= SLICE_MS:
-                await asyncio.sleep(0)
-                began_ms, now_ms = clock.elapsed_ms(), clock.now_ms()
-                usual = self._is_usual()
+            decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:
-                continue
-            count += 1
+                decided = self._decide(job, now_ms)
+                if clock.elapsed_ms() - began_ms >= SLICE_MS:
+                    await asyncio.sleep(0)
+                    began_ms, now_ms = clock.elapsed_ms(), clock.now_ms()
+                    cached = self._may_use_cache()
+                if decided is None:
+                    continue
             in_flight.add(name)
             if isinstance(decided, tuple):
-                groups.add([job], [decided])
+                count += len(decided[0]) or 1
+                groups.setdefault(id(decided), (decided, []))[1].append(job)
             else:
-                replans.append(decided)
-        return [*replans, *groups.fires()]
+                count += _weight(decided)
+                steps.append(decided)
+        for answer, alike in groups.values():
+            steps += fire_groups(answer, alike, self._replica.state.schema)
+        return steps
 
-    def _plan_known(self, most: int, now_ms: int, groups: _Groups) -> int:
-        """Decides the next jobs as others that are defined alike; how many."""
-        if self._edited:
-            return 0
-        backlog, in_flight = self._backlog, self._in_flight
-        answers = planner.known(islice(backlog, most), now_ms)
-        names = [job.name for job in islice(backlog, len(answers))]
-        if not in_flight.isdisjoint(names):
-            return 0
-        in_flight.update(names)
-        groups.add([backlog.popleft() for _ in names], answers)
-        return len(names)
-
-    def _is_usual(self) -> bool:
-        """Whether what was decided for one job holds for all that are defined alike."""
+    def _may_use_cache(self) -> bool:
+        """Whether what was decided for one job holds for all with the same schedules."""
         return not (self._unplannable or self._replica.state.wide_active) and self._may_plan_zones()
 
     def _decide(self, job: Job, now_ms: int) -> planner.Answer | ReplanJob | ReplanZones | None:
@@ -336,38 +321,6 @@ class Ticker(LeaderLoop):
         return min([*later_ms, SECOND_MS if len(found) < BACKLOG_MAX else CROWDED_MS])
 
 
-class _Groups:
-    """Jobs that go into one group of the log: with the same mark, and the same answer."""
-
-    def __init__(self) -> None:
-        # By mark, and by the object that the plan is.
-        self._alike: dict[int, dict[int, tuple[planner.Answer, list[Job]]]] = {}
-
-    def add(self, jobs: list[Job], answers: list[planner.Answer]) -> None:
-        before: Phase | None = None  # of the job before this one
-        alike: dict[int, tuple[planner.Answer, list[Job]]] = {}  # with its mark
-        for job, answer in zip(jobs, answers, strict=True):
-            if job.phase is not before:
-                before = job.phase
-                alike = self._alike.setdefault(before.mark_time_ms, {})
-            group = alike.get(id(answer[1]))
-            if group is None:
-                group = alike[id(answer[1])] = answer, []
-            group[1].append(job)
-
-    def fires(self) -> Iterator[Fires]:
-        for mark_ms, alike in self._alike.items():
-            for (decisions, plan), jobs in alike.values():
-                yield Fires(
-                    mark_ms,
-                    decisions,
-                    plan,
-                    [job.name for job in jobs],
-                    [job.phase.uid for job in jobs],
-                    [job.phase.version for job in jobs],
-                )
-
-
 def _progress(job: Job) -> tuple[int, int, int | None, bool]:
     """The fields that change when a job gets a new plan."""
     return job.version, job.mark_time_ms, job.due_time_ms, job.paused
@@ -377,18 +330,38 @@ def _names(step: Step) -> Sequence[str]:
     return step.names if isinstance(step, Fires) else (step.name,)
 
 
+def fire_groups(answer: planner.Answer, jobs: list[Job], schema: int) -> Iterator[Fires]:
+    """The log's groups for jobs that got the same answer."""
+    by_mark = {0: jobs}
+    if schema < MixedFires.schema:
+        by_mark = {}
+        for job in jobs:
+            by_mark.setdefault(job.mark_time_ms, []).append(job)
+    for alike in by_mark.values():
+        marks = [job.mark_time_ms for job in alike]
+        names, uids = [job.name for job in alike], [job.uid for job in alike]
+        fields = marks[0], *answer, names, uids, [job.version for job in alike]
+        yield Fires(*fields) if marks.count(marks[0]) == len(marks) else MixedFires(*fields, marks)
+
+
+def _weight(step: Step) -> int:
+    """The work of applying a step to one job. A job that catches up has many decisions."""
+    return 1 if isinstance(step, ReplanZones) else len(step.decisions) or 1
+
+
 def _batches(steps: Sequence[Step]) -> Iterator[list[Step]]:
-    """The steps in their order, at most `BATCH_MAX` jobs at a time; groups are divided for it."""
+    """The steps in order, about `BATCH_MAX` decisions at a time; groups are split to fit."""
     batch: list[Step] = []
     room = BATCH_MAX
     for step in steps:
-        at, count = 0, len(_names(step))
-        while count - at >= room:
-            yield [*batch, _part(step, at, at + room)]
-            at, batch, room = at + room, [], BATCH_MAX
-        if at < count:
-            batch.append(_part(step, at, count))
-            room -= count - at
+        at, count, weight = 0, len(_names(step)), _weight(step)
+        while at < count:
+            taken = min(count - at, max(1, room // weight))
+            batch.append(_part(step, at, at + taken))
+            at, room = at + taken, room - taken * weight
+            if room <= 0:
+                yield batch
+                batch, room = [], BATCH_MAX
     if batch:
         yield batch
 
@@ -396,5 +369,7 @@ def _batches(steps: Sequence[Step]) -> Iterator[list[Step]]:
 def _part(step: Step, start: int, end: int) -> Step:
     if not isinstance(step, Fires) or end - start == len(step.names):
         return step
+    if isinstance(step, MixedFires):
+        step = replace(step, mark_times_ms=step.mark_times_ms[start:end])
     names, uids, versions = (each[start:end] for each in (step.names, step.uids, step.versions))
     return replace(step, names=names, uids=uids, versions=versions)

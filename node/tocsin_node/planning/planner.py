@@ -10,7 +10,7 @@ are those of its definition, in its order (`State.calendars_of`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -25,7 +25,6 @@ from tocsin_node.core.model import (
     Schedule,
     ScheduleKind,
     WideKind,
-    adjusted,
 )
 from tocsin_node.core.rules import bulk, zones
 from tocsin_node.core.store.state import State
@@ -35,7 +34,7 @@ from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_a
 DECISIONS_MAX = 100  # occurrences on time that one command decides; the next command goes on
 SETTLE_MAX = 1_000  # occurrences on time that one edit decides; they travel in one log entry
 
-TABLES_KEPT = 10_000  # definitions whose timetables are found by the object that they are
+TABLES_KEPT = 10_000  # entries in each cache
 
 Calendars = tuple[CalendarSpec, ...]
 Answer = tuple[tuple[Decision, ...], Plan]
@@ -105,8 +104,8 @@ def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
 
     At midnight many jobs ask the same: answers that are equal are mostly one object.
     """
-    if kept := known([job], now_ms):
-        return kept[0]
+    if (kept := known(job, now_ms)) is not None:
+        return kept
     if job.template.exclusions:
         around = _around(job, calendars)
         decisions, mark_ms, _ = around.decide(
@@ -123,19 +122,17 @@ def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
     return answer
 
 
-def known(jobs: Iterable[Job], now_ms: int) -> list[Answer]:
-    """What `due` says of the first of these jobs, up to one that may need thought.
-
-    It is what it said of jobs that are defined alike.
-    """
-    found: list[Answer] = []
-    answers = _answers
-    for job in jobs:
-        kept = answers.get(id(job.template))
-        if kept is None or kept[1] != job.phase.next_time_ms or now_ms >= kept[2]:
-            break
-        found.append(kept[3])
-    return found
+def known(job: Job, now_ms: int) -> Answer | None:
+    """The answer of `due`, if it is cached from a job with the same schedules and next time."""
+    spec = job.template
+    kept = _answers.get(id(spec.schedules))
+    if kept is None or spec.jitter_ms or spec.exclusions:
+        return None
+    _, nominal_ms, answer = kept
+    if nominal_ms != job.next_time_ms or not 0 <= now_ms - nominal_ms <= spec.misfire_grace_ms:
+        return None
+    next_ms = answer[1].next_time_ms
+    return answer if next_ms is None or now_ms < next_ms else None
 
 
 def _shared(answer: Answer) -> Answer:
@@ -145,24 +142,21 @@ def _shared(answer: Answer) -> Answer:
 
 
 def _keep(job: Job, answer: Answer, now_ms: int) -> None:
-    """Keeps an answer on time, if other jobs of the same definition and next time get it too."""
-    (decisions, plan), spec = answer, job.template
+    """Keeps an answer on time, if other jobs of the same schedules and next time get it too."""
+    decisions, spec = answer[0], job.template
     if len(decisions) != 1 or spec.jitter_ms or needs_anchor(spec.schedules):
         return
     nominal_ms = decisions[0].occurrence_ms
     if nominal_ms is None or nominal_ms != job.next_time_ms:
         return
-    until_ms = nominal_ms + spec.misfire_grace_ms + 1
-    if plan.next_time_ms is not None:
-        until_ms = min(until_ms, plan.next_time_ms)
-    if now_ms < until_ms:
+    if now_ms <= nominal_ms + spec.misfire_grace_ms:
         if len(_answers) >= TABLES_KEPT:
             _answers.clear()
-        _answers[id(spec)] = spec, nominal_ms, until_ms, answer
+        _answers[id(spec.schedules)] = spec.schedules, nominal_ms, answer
 
 
-# By the object that a definition is: itself, the next time of its jobs, until when it holds.
-_answers: dict[int, tuple[JobSpec, int, int, Answer]] = {}
+# By the identity of the schedules, which the entry keeps alive: the nominal time and its answer.
+_answers: dict[int, tuple[tuple[Schedule, ...], int, Answer]] = {}
 _equal: dict[Answer, Answer] = {}
 
 
@@ -301,7 +295,7 @@ def resume(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Deci
     """
     if job.used_up:
         return settle(job, now_ms, calendars)
-    running = adjusted(job, paused=False)
+    running = replace(job, paused=False)
     decisions, plan, complete = _settle(running, now_ms, calendars, until_ms=now_ms)
     if not complete:
         return decisions, plan
@@ -466,14 +460,14 @@ def _timetable(spec: JobSpec, anchor_time_ms: int) -> Timetable:
 
     A definition is kept with its timetable, so an identity in the table means the same object.
     """
-    kept = _tables.get(id(spec))
+    kept = _tables.get(id(spec.schedules))
     if kept is not None and kept[2] in (None, anchor_time_ms):
         return kept[1]
     table = Timetable.build(spec.schedules, anchor_time_ms=anchor_time_ms)
     if len(_tables) >= TABLES_KEPT:
         _tables.clear()
     anchor_ms = anchor_time_ms if needs_anchor(spec.schedules) else None
-    _tables[id(spec)] = spec, table, anchor_ms
+    _tables[id(spec.schedules)] = spec, table, anchor_ms
     return table
 
 

@@ -35,7 +35,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, checks, runs
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.history import divide_range
-from tocsin_node.core.store.runs import find_book, put_run
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 BACKFILLS_MAX = 100  # that go on at once, in the cluster
@@ -92,10 +92,8 @@ def of_job(state: State, name: str, *, over: bool = False) -> BulkOperation | No
 
 def unfinished(state: State, name: str) -> list[str]:
     """The runs of backfills of a job that are not over."""
-    book = find_book(state, name)
-    if book is None:
-        return []
-    return [run for run in (*book.pending, *book.active) if state.runs[run].cause is Cause.BACKFILL]
+    names = (*state.pending.get(name, ()), *state.active.get(name, ()))
+    return [run for run in names if state.runs[run].cause is Cause.BACKFILL]
 
 
 def may_run(kept: Range) -> bool:

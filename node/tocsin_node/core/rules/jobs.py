@@ -1,7 +1,7 @@
 """What is done to jobs: created, changed, deleted, paused, resumed, planned anew, triggered.
 
 Owns which change of a definition counts: one that was planned for the version and the mark that the
-job has now. Many new jobs that have nothing special about them creations.py stores together.
+job has now. fastpath/jobs.py stores a batch of new jobs together.
 """
 
 from __future__ import annotations
@@ -30,9 +30,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Origin,
-    Phase,
     WideKind,
-    adjusted,
     first_stage,
     namespace_of,
     new_run,
@@ -68,7 +66,9 @@ def create_job(state: State, command: CreateJob) -> Result:
         # Its uid would be that of the job that was deleted in this very entry.
         return Rejected(Reason.STALE_PLAN, f"job {command.name} was deleted in the same entry")
     plan = state.interner.plan(command.plan)
-    phase = Phase(
+    job = Job(
+        command.name,
+        state.interner.template(command.spec),
         uid=state.index,
         version=state.index,
         create_time_ms=state.time_ms,
@@ -78,10 +78,9 @@ def create_job(state: State, command: CreateJob) -> Result:
         mark_time_ms=plan.mark_time_ms,
         next_time_ms=plan.next_time_ms,
         due_time_ms=plan.due_time_ms,
+        payload=command.spec.payload,
+        watch=alerts.begun(command.spec, now_ms=state.time_ms),
     )
-    switch = alerts.begun(command.spec, now_ms=state.time_ms)
-    template, payload = state.interner.template(command.spec), command.spec.payload
-    job = Job(command.name, template, phase, payload, switch)
     put_job(state, job)
     if command.decisions:
         begin_ledger(state, job.name, _first_decided_ms(command) - 1)
@@ -206,7 +205,7 @@ def delete_job(state: State, command: DeleteJob) -> Result:
         return refused
     job = state.jobs[command.name]
     names = _unfinished(state, job)
-    put_job(state, adjusted(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
+    put_job(state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
     for name in names[:DELETED_RUNS_MAX]:
         runs.cancel(state, state.runs[name], DELETED)
     runs.drop_if_gone(state, job.name)
@@ -244,7 +243,7 @@ def pause_job(state: State, command: PauseJob) -> Result:
     if (stale := _stale_plan(state, job, command)) is not None:
         return stale
     job = occurrences.decide_all(state, job, command.decisions)
-    job = adjusted(job, paused=True, pause_note=command.note)
+    job = replace(job, paused=True, pause_note=command.note)
     job = _begin_version(state, job, command.plan)
     checks.remember(state, command.request, command.name)
     return Applied(job)
@@ -259,7 +258,7 @@ def resume_job(state: State, command: ResumeJob) -> Result:
     if (stale := _stale_plan(state, job, command)) is not None:
         return stale
     job = occurrences.decide_all(state, job, command.decisions)
-    job = _begin_version(state, adjusted(job, paused=False, pause_note=""), command.plan)
+    job = _begin_version(state, replace(job, paused=False, pause_note=""), command.plan)
     checks.remember(state, command.request, command.name)
     return Applied(job)
 
@@ -398,9 +397,9 @@ def _stale_plan(
 
 def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
     """The next version of a job, from the plan's mark on; what came before stays the last one's."""
-    job = adjusted(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
+    job = replace(job, mark_time_ms=max(job.mark_time_ms, plan.mark_time_ms))
     end_version(state, job)
-    job = adjusted(
+    job = replace(
         replace(job, **changes),
         version=state.index,
         version_mark_time_ms=job.mark_time_ms,

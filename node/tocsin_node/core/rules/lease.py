@@ -26,7 +26,7 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.store.access import missing_grant
-from tocsin_node.core.store.runs import book_of
+from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
 RELEASES_MAX = 3  # further assignments given back unstarted use an attempt each
@@ -41,25 +41,30 @@ _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RET
 
 def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
     """Why a run cannot be granted now; None when it can."""
-    if run.state not in (_PENDING, _RETRY_WAIT):
+    own = state.run_indexes[run.job]
+    return not_ready(state, own, run, now_ms) or limits.refused_by(
+        run, limits.applicable(state, own, run), now_ms
+    )
+
+
+def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | None:
+    """Why a run cannot be granted now, apart from concurrency and rate limits."""
+    if run.stage.state not in (_PENDING, _RETRY_WAIT):
         return Rejected(Reason.NOT_READY, f"run {run.name} is {run.state}")
-    if state.jobs[run.job].deleted:
+    if run.job in state.tombstones:
         return Rejected(Reason.NOT_READY, f"the job of run {run.name} was deleted")
-    if run.ready_time_ms > now_ms:
+    if run.stage.ready_time_ms > now_ms:
         return Rejected(Reason.NOT_DUE, f"run {run.name} may start at {run.ready_time_ms} ms")
-    book = book_of(state, run)
-    if book.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
+    if run.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
         return Rejected(
             Reason.DEADLINE_PASSED, f"run {run.name} had to start by {deadline_ms(state, run)} ms"
         )
-    if state.access.withholds(book.template.queue, run.job):
-        why = missing_grant(book.template.queue, run.job)
+    if state.access.enabled and state.access.withholds(run.template.queue, run.job):
+        why = missing_grant(run.template.queue, run.job)
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
-    if book.active and (other := excluded_by(state, run)) is not None:
+    if own.active and (other := excluded_by(state, run)) is not None:
         return Rejected(Reason.BLOCKED, f"run {run.name} waits for {other} to end", {"run": other})
-    if not limits.is_limited(state, run.job, book):
-        return None
-    return limits.refused_by(state, run, now_ms=now_ms)
+    return None
 
 
 def excluded_by(state: State, run: Run) -> str | None:
@@ -74,7 +79,7 @@ def deadline_ms(state: State, run: Run) -> int | None:
     Counted from the due time of the newest occurrence that the run covers. Whoever retries a run by
     hand wants it late rather than never.
     """
-    after_ms = state.template_of(run).start_deadline_ms
+    after_ms = run.template.start_deadline_ms
     if after_ms is None or run.state is not RunState.PENDING:
         return None
     if run.last_token or run.hand_retry_count or run.cause is Cause.BACKFILL:
@@ -91,7 +96,7 @@ def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
 
 
 def may_overlap(state: State, run: Run) -> bool:
-    return state.template_of(run).overlap is Overlap.ALLOW
+    return run.template.overlap is Overlap.ALLOW
 
 
 def granted(stage: Stage, lease: Lease, *, index: int) -> Stage:
@@ -191,7 +196,7 @@ def after_failure(
     cause = failed.error_kind or str(failed.outcome)
     if run.cancel_requested:
         return finish(run, RunState.CANCELLED, now_ms=state.time_ms, index=index, reason=run.reason)
-    policy = state.template_of(run).retry
+    policy = run.template.retry
     if not retryable or failed.error_kind in policy.non_retryable_errors:
         why = f"{cause}: not retryable"
         return finish(run, RunState.FAILED, now_ms=state.time_ms, index=index, reason=why)

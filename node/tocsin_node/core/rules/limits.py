@@ -18,38 +18,52 @@ from tocsin_node.core.command import DeleteGate, PauseGate, SetGate
 from tocsin_node.core.model import SECOND_MS, Run, Scope, ScopeKind, ScopeLimits, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
-from tocsin_node.core.store.book import Book
-from tocsin_node.core.store.runs import scopes_of
+from tocsin_node.core.store.counters import LeaseCounter, key_name
+from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
 GATES_MAX = 10_000
 _GATED = frozenset({ScopeKind.QUEUE, ScopeKind.NAMESPACE})
 
 
-def refused_by(state: State, run: Run, *, now_ms: int) -> Rejected | None:
+# Counters with their concurrency limits (0: none), in the order queue, namespace, job, key.
+Applicable = tuple[tuple[LeaseCounter | RunIndex, int], ...]
+
+
+def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
+    """The scopes that may keep a run from being granted. Most runs have none."""
+    spec = run.template
+    found: Applicable = ()
+    exclusive = state.alone_index == state.index  # possibly under a limit that is gone by now
+    if state.gates or exclusive:
+        for counter in state.queue_leases[spec.queue], state.namespace_leases[own.namespace]:
+            if counter.gate is not None:
+                found += ((counter, counter.gate.max_held),)
+            elif exclusive:
+                found += ((counter, 0),)
+    if own.max_held or exclusive:
+        found += ((own, own.max_held),)
+    if spec.concurrency_key:
+        counter = state.key_leases[key_name(run.job, spec)]
+        found += ((counter, most_held(state, run, counter.scope)),)
+    return found
+
+
+def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
     """The first limit that keeps a run from being granted now; None: none does."""
-    for scope in scopes_of(state, run):
-        gate = state.gates.get(scope) if scope[0] in _GATED else None
+    for counter, most in scopes:
+        gate = counter.gate
         if gate is not None and (refusal := _shut(gate, run, now_ms=now_ms)) is not None:
             return refusal
-        most = most_held(state, run, scope)
-        if most and state.held_in(scope) >= most:
+        if most and counter.held >= most:
+            scope = counter.scope
             return _waits(run, scope, f"{words(scope)} is at its concurrency limit of {most}")
     return None
 
 
-def is_limited(state: State, job: str, book: Book) -> bool:
-    """Whether any scope of a job's run may have a limit: quick, since most have none."""
-    return (
-        bool(state.gates)
-        or len(book.shared) > 2
-        or state.jobs[job].template.max_concurrent_runs > 0
-    )
-
-
 def explain(state: State, run: Run, *, now_ms: int) -> str:
     """Which limit keeps a run waiting, for people; "" when none does."""
-    refusal = refused_by(state, run, now_ms=now_ms)
+    refusal = refused_by(run, applicable(state, state.run_indexes[run.job], run), now_ms)
     return "" if refusal is None else refusal.message.partition(" waits: ")[2]
 
 
@@ -69,7 +83,7 @@ def most_held(state: State, run: Run, scope: Scope) -> int:
     if kind is ScopeKind.JOB:
         return job.template.max_concurrent_runs
     named: Iterable[int] = state.key_limits.get(scope, ())
-    spec = state.template_of(run)
+    spec = run.template
     if not job.deleted and job.template.concurrency_key == spec.concurrency_key:
         return min(named)
     return min((spec.max_concurrent_per_key, *named))
@@ -87,13 +101,22 @@ def permit_time_ms(gate: ScopeLimits, now_ms: int) -> int:
     return now_ms if missing <= 0 else now_ms - (-missing // gate.rate_runs)
 
 
-def spend(state: State, run: Run) -> None:
-    """Takes a grant out of the buckets of a run's queue and namespace."""
-    for scope in scopes_of(state, run):
-        gate = state.gates.get(scope) if scope[0] in _GATED else None
+def spend(state: State, scopes: Applicable) -> Rejected | None:
+    """Charges a grant to its scopes, unless it would share its token under a limit of one."""
+    index = state.index
+    for counter, most in scopes:
+        if counter.alone_index == index or (most == 1 and counter.granted_index == index):
+            kind, name = counter.scope
+            message = f"{words(counter.scope)} had a grant in the same entry"
+            return Rejected(Reason.BLOCKED, message, {"limit": f"{kind}/{name}"})
+    for counter, most in scopes:
+        if most == 1:
+            counter.alone_index = state.alone_index = index
+        gate = counter.gate
         if gate is not None and gate.rate_runs:
             left = level(gate, state.time_ms) - gate.rate_interval_ms
-            state.spend(scope, replace(gate, level=left, level_time_ms=state.time_ms))
+            state.spend(counter.scope, replace(gate, level=left, level_time_ms=state.time_ms))
+    return None
 
 
 def words(scope: Scope) -> str:

@@ -26,7 +26,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.store.runs import find_book, put_run
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # that watch one job, or one namespace: each event makes that many runs
@@ -92,8 +92,7 @@ def alert_cleared(state: State, run: Run) -> None:
 
 def _has_room(state: State, name: str) -> bool:
     """Whether a subscription can be told of one more event."""
-    book = find_book(state, name)
-    unfinished = 0 if book is None else len(book.pending) + len(book.active)
+    unfinished = len(state.pending.get(name, ())) + len(state.active.get(name, ()))
     return unfinished < WAITING_MAX and len(state.waiting) < state.limits.pending_runs
 
 
@@ -114,7 +113,7 @@ def _tell(state: State, kind: EventKind, run: Run) -> None:
         state.index,
         state.time_ms,
         run.attempt_count,
-        state.spec_of(run).retry.max_attempts,
+        run.template.retry.max_attempts,
         last.token if last is not None else 0,
         (last.error_kind or str(last.outcome)) if last is not None and failed else "",
         last.error_message[:ERROR_CHARS_MAX] if last is not None and failed else "",

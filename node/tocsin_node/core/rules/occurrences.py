@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.batch import Fires
@@ -20,19 +21,18 @@ from tocsin_node.core.model import (
     Origin,
     Outcome,
     Overlap,
+    Run,
     Stage,
-    adjusted,
     changed,
     first_stage,
-    new_run,
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, calendars, checks, runs
-from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.history import record_range
-from tocsin_node.core.store.jobs import move_on
-from tocsin_node.core.store.runs import find_book, put_run
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import add_run, new_index, put_run
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
@@ -44,31 +44,59 @@ USED_UP = "max_runs"  # why the ledger says SKIPPED of what came after the last 
 QUEUE_ALL_MAX = 100  # runs of one job that wait under `queue_all`; the last one covers the rest
 
 
+class _Prepared(msgspec.Struct, gc=False):
+    """A decision, with the values that are the same for every job it applies to."""
+
+    passed: Decision | None  # its missed or skipped times, if any
+    decision: Decision  # the rest
+    suffix: str = ""  # of run names
+    begins: tuple[Origin, Stage] | None = None  # None without an occurrence
+
+
 def fire(state: State, command: Fire) -> Result:
-    return fire_job(state, command.name, command.uid, command.version, command)
+    columns = [command.name], [command.uid], [command.version]
+    return fire_all(state, Fires(command.mark_time_ms, command.decisions, command.plan, *columns))[
+        0
+    ]
 
 
-def fire_job(state: State, name: str, uid: int, version: int, fire: Fire | Fires) -> Result:
-    job = state.jobs.get(name)
-    if job is None or job.deleted:
-        return checks.no_job(name)
-    if job.paused:
-        return Rejected(Reason.STALE_PLAN, f"job {job.name} is paused")
-    if fire.mark_time_ms != job.mark_time_ms or uid != job.uid or version != job.version:
-        return checks.stale(job)
-    if state.wide_active and bulk.holding(state, job) is not None:
-        return checks.stale(job)
-    plan, now_ms = fire.plan, state.time_ms
+def fire_all(state: State, group: Fires) -> list[Result]:
+    """Applies the same decisions and plan to jobs of any definition, in order."""
+    plan, now_ms, jobs = group.plan, state.time_ms, state.jobs
+    # What is only skipped has no due time, and must not be decided ahead of it either.
     early = plan.mark_time_ms > now_ms
-    for decision in fire.decisions:
-        if decision.due_time_ms > now_ms:
-            early = True
-    if early:
-        # What is only skipped has no due time, and must not be decided ahead of it either.
-        return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is not due yet")
-    run_count = decide_each(state, job, fire.decisions)
-    move_on(state, [planned(job, plan, run_count=run_count)])
-    return _DONE
+    prepared: list[_Prepared] = []
+    for decision in group.decisions:
+        early = early or decision.due_time_ms > now_ms
+        prepared.append(_prepare(state, decision))
+    results: list[Result] = []
+    moved: list[Job] = []
+    seen = zip(group.names, group.uids, group.versions, group.marks(), strict=True)
+    for name, uid, version, mark_ms in seen:
+        job = jobs.get(name)
+        if job is None or job.deleted:
+            results.append(checks.no_job(name))
+        elif job.paused:
+            results.append(Rejected(Reason.STALE_PLAN, f"job {name} is paused"))
+        elif (
+            mark_ms != job.mark_time_ms
+            or uid != job.uid
+            or version != job.version
+            or (state.wide_active and bulk.holding(state, job) is not None)
+        ):
+            results.append(checks.stale(job))
+        elif early:
+            results.append(Rejected(Reason.NOT_DUE, f"an occurrence of {name} is not due yet"))
+        else:
+            run_count = job.run_count
+            for each in prepared:
+                run_count += _decide(state, job, each, run_count)
+            job = planned(job, plan, run_count=run_count)
+            jobs[job.name] = state.changed_jobs[job.name] = job
+            moved.append(job)
+            results.append(_DONE)
+    state.due.add_all(moved)
+    return results
 
 
 def settle_job(state: State, command: SettleJob) -> Result:
@@ -89,51 +117,60 @@ def settle_job(state: State, command: SettleJob) -> Result:
     if max(newest_ms, command.plan.mark_time_ms) > state.time_ms:
         return Rejected(Reason.NOT_DUE, f"an occurrence of {job.name} is in the future")
     run_count = decide_each(state, job, command.decisions)
-    move_on(state, [planned(job, command.plan, run_count=run_count)])
+    put_job(state, planned(job, command.plan, run_count=run_count))
     return _DONE
 
 
 def decide_all(state: State, job: Job, decisions: tuple[Decision, ...]) -> Job:
     """Decides in order; the job with what that used of `max_runs`, still without a new plan."""
-    return adjusted(job, run_count=decide_each(state, job, decisions))
+    return replace(job, run_count=decide_each(state, job, decisions))
 
 
 def decide_each(state: State, job: Job, decisions: tuple[Decision, ...]) -> int:
     """Decides in order; how many occurrences of the job ran or were covered by then."""
-    run_count, max_runs = job.run_count, job.template.max_runs
+    run_count = job.run_count
     for decision in decisions:
-        used_up = 0 < max_runs <= run_count
-        run_count += _decide(state, job, decision, used_up=used_up)
+        run_count += _decide(state, job, _prepare(state, decision), run_count)
     return run_count
 
 
-def _decide(state: State, job: Job, decision: Decision, *, used_up: bool) -> int:
+def _prepare(state: State, decision: Decision) -> _Prepared:
+    passed = None
+    if (decision.behind_count or decision.stretches) and decision.behind_outcome in _BEHIND_REASONS:
+        passed, decision = decision, replace(decision, behind_count=0, stretches=())
+    time_ms = decision.occurrence_ms
+    if time_ms is None:
+        return _Prepared(passed, decision)
+    return _Prepared(passed, decision, f"/{utc_name(time_ms)}", beginning(state, decision, time_ms))
+
+
+def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     """Writes what becomes of each nominal time of the decision, and makes its run, if any.
 
     Args:
-        used_up: `max_runs` allows no further run.
+        run_count: the occurrences that count toward `max_runs` so far.
 
     Returns:
         How many occurrences run or are covered.
     """
-    behind = decision.behind_count or decision.stretches
-    if behind and decision.behind_outcome in _BEHIND_REASONS:
-        outcome = decision.behind_outcome
-        reason = decision.behind_reason or _BEHIND_REASONS[outcome]
-        _record_behind(state, job, decision, outcome, reason=reason)
-        decision, behind = replace(decision, behind_count=0, stretches=()), ()
+    if (passed := prepared.passed) is not None:
+        reason = passed.behind_reason or _BEHIND_REASONS[passed.behind_outcome]
+        _record_behind(state, job, passed, passed.behind_outcome, reason=reason)
+    decision, spec = prepared.decision, job.template
     occurrence_ms = decision.occurrence_ms
-    if occurrence_ms is None:
+    if occurrence_ms is None or prepared.begins is None:
         return 0
-    if used_up:
+    behind = decision.behind_count or decision.stretches
+    if 0 < spec.max_runs <= run_count:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=USED_UP)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=USED_UP)
         return 0
-    if job.template.start_deadline_ms is not None and _starts_too_late(state, job, decision):
+    if spec.start_deadline_ms is not None and _starts_too_late(state, job, decision):
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
-    covering = _overlap(state, job)
+    own = state.run_indexes.get(job.name) or new_index(state, job)
+    covering = _overlap(state, job, own) if own.active or own.pending else ""
     if covering is None:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
@@ -146,16 +183,16 @@ def _decide(state: State, job: Job, decision: Decision, *, used_up: bool) -> int
         origin = replace(run.origin, covers_to_ms=occurrence_ms, covers_count=count)
         put_run(state, changed(replace(run, origin=origin), revision=state.index))
     else:
-        origin, stage = beginning(state, decision, occurrence_ms)
-        run = new_run(job, f"{job.name}/{utc_name(occurrence_ms)}", origin, stage)
+        origin, stage = prepared.begins
+        run = Run(job.name + prepared.suffix, job.name, job.uid, job.version, origin, stage, spec)
         if behind:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
         # A run that its start deadline may still end is named, so that its range stays apart and
         # can become SKIPPED. When it has started or is cancelled, it gives the name up.
-        open_name = "" if job.template.start_deadline_ms is None else run.name
+        open_name = "" if spec.start_deadline_ms is None else run.name
         record_range(state, job, occurrence_ms, occurrence_ms, 1, outcome=_RUN, run=open_name)
         if run.name not in state.runs:  # firing the same occurrence twice is a no-op
-            put_run(state, run)
+            add_run(state, own, run)
     return _covered_count(decision) if behind else 1
 
 
@@ -164,8 +201,8 @@ def _starts_too_late(state: State, job: Job, decision: Decision) -> bool:
     return deadline_ms is not None and state.time_ms > decision.due_time_ms + deadline_ms
 
 
-def _overlap(state: State, job: Job) -> str | None:
-    """What the overlap policy does with a new occurrence, read from the state in this very entry.
+def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
+    """What the overlap policy does with a new occurrence of a job that has unfinished runs.
 
     Returns:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
@@ -173,34 +210,26 @@ def _overlap(state: State, job: Job) -> str | None:
     policy = job.template.overlap
     if policy is _ALLOW:
         return ""
-    book = find_book(state, job.name)
-    if book is None:
-        return ""
-    active, pending = book.active, book.pending
-    if not active and not pending:
-        return ""
     if policy is Overlap.SKIP:
         return None
-    if policy is Overlap.QUEUE_ALL and len(pending) < QUEUE_ALL_MAX:
+    if policy is Overlap.QUEUE_ALL and len(own.pending) < QUEUE_ALL_MAX:
         return ""
-    if (covering := _covering(state, job, book)) is not None:
+    if (covering := _covering(state, job, own)) is not None:
         return covering
     if policy is Overlap.CANCEL_RUNNING:
-        for name in sorted(active):
+        for name in sorted(own.active):
             runs.cancel(state, state.runs[name], "a newer run of its job is due")
     return ""
 
 
-def _covering(state: State, job: Job, book: Book) -> str | None:
+def _covering(state: State, job: Job, own: RunIndex) -> str | None:
     """The newest waiting run that may stand for a further occurrence of its job.
 
     Never one that was triggered, or that may have begun. And not one that an older definition made
     to be executed otherwise: what the present one asks for would be done as the old one says.
     """
-    if not book.scheduled_count:
-        return None
-    newest_first: Iterable[str] = book.scheduled
-    if book.shuffled:
+    newest_first: Iterable[str] = reversed(own.scheduled)
+    if own.shuffled:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
     for name in newest_first:
         run = state.runs[name]
@@ -302,7 +331,7 @@ def planned(job: Job, plan: Plan, *, run_count: int) -> Job:
     """The job with a plan. Once `max_runs` is used up no further time comes, and the mark rests."""
     finished = 0 < job.template.max_runs <= run_count
     mark_ms = plan.mark_time_ms
-    return adjusted(
+    return replace(
         job,
         mark_time_ms=mark_ms if mark_ms > job.mark_time_ms else job.mark_time_ms,
         next_time_ms=None if finished else plan.next_time_ms,

@@ -1,8 +1,8 @@
 """What becomes of a run: granted, completed, released, expired, cancelled, retried, forgotten.
 
-Owns the transitions that machine.py draws, for one run at a time; usual.py takes the usual ones of
-many together. What a lease and an attempt become in each is said in lease.py. Refuses to know what
-makes a run: occurrences.py, jobs.py and backfill.py do.
+Owns the transitions that machine.py draws. Grants and successes take a batch of any runs; a single
+command is a batch of one. lease.py defines what becomes of leases and attempts. Runs are created by
+occurrences.py, jobs.py and backfill.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from tocsin_node.core.batch import Grants
+from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.command import (
     NOTIFY_SCHEMA,
     CancelRuns,
@@ -27,19 +27,29 @@ from tocsin_node.core.command import (
     SaveCheckpoint,
     SweepRuns,
 )
-from tocsin_node.core.model import AttemptOutcome, Lease, Outcome, Request, Run, RunState, changed
+from tocsin_node.core.model import (
+    AttemptOutcome,
+    Lease,
+    Outcome,
+    Overlap,
+    Request,
+    Run,
+    RunState,
+    Stage,
+    changed,
+)
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
-from tocsin_node.core.store.book import Book
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
-from tocsin_node.core.store.leases import end_runs, hold_runs
-from tocsin_node.core.store.runs import book_of, put_run, retain, retire_run
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import move_run, put_run, retain, retire_run
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
+_ALLOW = Overlap.ALLOW
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
 CHECKPOINT_BYTES_MAX = 16 * 1024
 DEADLINE = "deadline"  # why the ledger says SKIPPED of what started too late
@@ -47,54 +57,58 @@ LAPSED = "start deadline passed"
 
 
 def grant(state: State, command: Grant) -> Result:
-    return grant_run(state, command.run, command)
+    return grant_all(state, Grants(command.worker_id, command.instance_id, [command.run]))[0]
 
 
-def grant_run(state: State, name: str, grant: Grant | Grants) -> Result:
-    run = state.runs.get(name)
-    if run is None:
-        return checks.no_run(name)
-    if (refusal := leases.blocked(state, run, now_ms=state.time_ms)) is not None:
-        return refusal
-    # Two in one entry would carry its index both, and a token must order those that exclude others.
-    index, book = state.index, book_of(state, run)
-    if book.granted_index == index and (run.last_token == index or book.excludes):
-        return Rejected(Reason.BLOCKED, f"job {run.job} had a grant in the same entry")
-    limited = limits.is_limited(state, run.job, book)
-    if limited or state.alone_index == index:
-        for cell in book.cells:
-            # Also if the limit that the first one was granted under has changed or gone since.
-            if cell.alone_index == index or (
-                cell.granted_index == index and limits.most_held(state, run, cell.scope) == 1
-            ):
-                message = f"{limits.words(cell.scope)} had a grant in the same entry"
-                limit = f"{cell.scope[0]}/{cell.scope[1]}"
-                return Rejected(Reason.BLOCKED, message, {"limit": limit})
-    if limited:
-        for cell in book.cells:
-            if limits.most_held(state, run, cell.scope) == 1:
-                cell.alone_index = state.alone_index = index
-        limits.spend(state, run)
-    spec = book.template
-    if spec.start_deadline_ms is not None:
-        _close_ranges(state, run)
-    lease = Lease(
-        index,
-        run.attempt_count + 1,
-        grant.worker_id,
-        grant.instance_id,
-        state.time_ms,
-        spec.lease_duration_ms,
-    )
-    held = replace(run, stage=leases.granted(run.stage, lease, index=index), herd=None)
-    book.granted_index = index
-    hold_runs(state, {run.name: held}, {run.name: book})
-    return Applied(held)
+def grant_all(state: State, group: Grants) -> list[Result]:
+    """Grants runs in order; each is checked against the grants before it."""
+    index, now_ms = state.index, state.time_ms
+    results: list[Result] = []
+    first_attempts: dict[tuple[int, int] | None, Stage] = {}
+    for name in group.runs:
+        run = state.runs.get(name)
+        if run is None:
+            results.append(checks.no_run(name))
+            continue
+        own, spec, before = state.run_indexes[run.job], run.template, run.stage
+        refusal = leases.not_ready(state, own, run, now_ms)
+        scopes = () if refusal else limits.applicable(state, own, run)
+        if scopes:
+            refusal = limits.refused_by(run, scopes, now_ms)
+        # Grants in one entry share a token, but a token must order runs that exclude each other.
+        if own.granted_index == index and (
+            before.last_token == index or spec.overlap is not _ALLOW
+        ):
+            message = f"job {run.job} had a grant in the same entry"
+            refusal = refusal or Rejected(Reason.BLOCKED, message)
+        if scopes and refusal is None:
+            refusal = limits.spend(state, scopes)
+        if refusal is not None:
+            results.append(refusal)
+            continue
+        if spec.start_deadline_ms is not None:
+            _close_ranges(state, run)
+        # Runs unchanged since their creation differ in these two values only.
+        is_new = before.revision == run.origin.create_index and not (
+            before.last_token or before.hand_retry_count or before.refused_count
+        )
+        key = (before.ready_time_ms, spec.lease_duration_ms) if is_new else None
+        after = first_attempts.get(key)
+        if after is None:
+            holder = group.worker_id, group.instance_id
+            lease = Lease(index, before.attempt_count + 1, *holder, now_ms, spec.lease_duration_ms)
+            after = leases.granted(before, lease, index=index)
+            if is_new:
+                first_attempts[key] = after
+        held = replace(run, stage=after)
+        move_run(state, own, run, held)
+        results.append(Applied(held))
+    return results
 
 
 def complete(state: State, command: Complete) -> Result:
     if command.outcome is _SUCCEEDED:
-        return succeed(state, command.run, command.token, command.result)
+        return succeed_all(state, Successes([command.run], [command.token], [command.result]))[0]
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
@@ -119,18 +133,32 @@ def complete(state: State, command: Complete) -> Result:
     return Applied(ended)
 
 
-def succeed(state: State, name: str, token: int, result: bytes) -> Result:
-    run = state.runs.get(name)
-    if run is None:
-        return checks.no_run(name)
-    if run.lease is None or run.lease.token != token:
-        return _answer_without_lease(state, run, token, _SUCCEEDED)
-    stage = leases.succeeded(run.stage, now_ms=state.time_ms, index=state.index)
-    ended = replace(run, stage=stage, result=result, herd=None)
-    book = book_of(state, ended)
-    end_runs(state, {ended.name: ended}, {ended.name: book})
-    _after_end(state, ended, book)
-    return Applied(ended)
+def succeed_all(state: State, group: Successes) -> list[Result]:
+    """Records successes in order. Runs that shared their progress record still do."""
+    results: list[Result] = []
+    shared: dict[int, tuple[Stage, Stage]] = {}  # keeps the old record, so its id is not reused
+    outputs = group.results or [b""] * len(group.runs)
+    for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
+        run = state.runs.get(name)
+        if run is None:
+            results.append(checks.no_run(name))
+            continue
+        before = run.stage
+        if before.lease is None or before.lease.token != token:
+            results.append(_answer_without_lease(state, run, token, _SUCCEEDED))
+            continue
+        known = shared.get(id(before))
+        if known is None:
+            after = leases.succeeded(before, now_ms=state.time_ms, index=state.index)
+            known = shared[id(before)] = after, before
+        ended = replace(run, stage=known[0], result=output)
+        if output or before.attempts or before.checkpoint:
+            state.usage.change_run(run, ended)
+        own = state.run_indexes[run.job]
+        move_run(state, own, run, ended)
+        _after_end(state, ended, own)
+        results.append(Applied(ended))
+    return results
 
 
 def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
@@ -396,12 +424,12 @@ def _settle_run(state: State, run: Run) -> None:
     """Stores a changed run; when it ended, applies retention, and buries a deleted job."""
     put_run(state, run)
     if checks.ended(run):
-        _after_end(state, run, book_of(state, run))
+        _after_end(state, run, state.run_indexes[run.job])
     elif state.subscriptions:
         notifications.attempt_ended(state, run)
 
 
-def _after_end(state: State, run: Run, book: Book) -> None:
+def _after_end(state: State, run: Run, own: RunIndex) -> None:
     if state.dependants:
         dependants.start(state, run)
     if state.subscriptions:
@@ -409,8 +437,8 @@ def _after_end(state: State, run: Run, book: Book) -> None:
     job = state.jobs[run.job]
     if job.watch is not None:
         alerts.set_back(state, run)
-    if len(book.done) + len(book.failed) > state.limits.runs_per_job:
-        retain(state, book)
+    if len(own.done) + len(own.failed) > state.limits.runs_per_job:
+        retain(state, own)
     if job.deleted:
         drop_if_gone(state, run.job)
 
@@ -440,5 +468,5 @@ def drop_if_gone(state: State, name: str) -> None:
     job = state.jobs.get(name)
     if job is None or not job.deleted:
         return
-    if all(checks.ended(state.runs[run]) for run in state.runs_by_job.get(name, ())):
+    if state.is_idle(job):
         drop_job(state, name)

@@ -6,7 +6,7 @@ import heapq
 from dataclasses import dataclass
 
 from tocsin_node.core.model import Job
-from tocsin_node.core.store.book import OrderedSet
+from tocsin_node.core.store.run_index import OrderedSet
 
 CAUSE_LENGTH_MAX = 300  # characters
 

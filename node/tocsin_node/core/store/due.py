@@ -9,8 +9,7 @@ leaves it before its time, which may be years away.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
 
 from tocsin_node.core.model import SECOND_MS, Job
@@ -19,7 +18,7 @@ STALE_MIN = 64  # names that have left, below which a bucket is not gone through
 HEAD_STEP = 64  # names at the head of a bucket that are looked at together, at most
 FOUND_STEP = 500  # names that are copied out of a bucket at a time
 
-_due_time_ms_of = attrgetter("phase.due_time_ms")
+_due_time_ms_of = attrgetter("due_time_ms")
 
 
 class Due:
@@ -77,23 +76,10 @@ class Due:
                 self.add(job)
                 before = None
 
-    def add_together(self, jobs: Mapping[str, Job]) -> None:
-        """As `add` for each, in order, of jobs that are due at one instant, if they ever are."""
-        due_ms = next(iter(jobs.values())).due_time_ms
-        if due_ms is None:
-            return
-        second = due_ms // SECOND_MS
-        for at, job in enumerate(jobs.values()):
-            bucket = self._buckets.get(second)
-            if isinstance(bucket, list):
-                bucket += islice(jobs, at, None)
-                return
-            self.add(job)
-
     def leave(self, job: Job) -> None:
         """Notes that a job may be due otherwise from now on, before it is.
 
-        Not needed of jobs that `add_together` adds again after a fire.
+        Not needed after a fire: `pass_over` skips those names.
         """
         if job.due_time_ms is None or job.paused or job.deleted:
             return

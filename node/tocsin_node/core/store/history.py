@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span, adjusted
-from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span
+from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
-
-# Looking up a member of an enumeration costs more than what is done with it.
-_RUN = Outcome.RUN
 
 
 def begin_ledger(state: State, name: str, floor_ms: int) -> None:
     """Begins the ledger of a job that decides times before its creation."""
-    put_ledger(state, name, Ledger(floor_ms, epoch=state.captures))
+    state.ledger[name] = Ledger(floor_ms, epoch=state.captures)
 
 
 def record_range(
@@ -34,7 +31,7 @@ def record_range(
     reason: str = "",
 ) -> None:
     """Writes into a job's ledger, and forgets there what the audit window has left behind."""
-    ledger = _own_ledger(state, job.name)
+    ledger = _own_ledger(state, job)
     ledger.add(from_ms, to_ms, count, state.index, (outcome, run, reason, job.version))
     if not ledger.older:
         return  # what the entry decides itself is kept
@@ -45,28 +42,11 @@ def record_range(
         _forget_spans(state, job, ledger)
 
 
-def ledger_with_run(state: State, job: Job, time_ms: int) -> Ledger:
-    """A job's ledger after one more nominal time got a run of its own.
-
-    If its epoch is `SHARED` it is right for each job that had the same one, and left as it is:
-    whoever has more to say of one of them writes into a copy.
-    """
-    what, ledger = (_RUN, "", "", job.version), job.ledger
-    if ledger is None:
-        floor_ms = job.anchor_time_ms
-        return Ledger(floor_ms, (), SHARED, (), time_ms, time_ms, 1, state.index, what)
-    if ledger.older or ledger.what != what or not ledger.count:
-        record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
-        return state.ledger[job.name]
-    floor_ms, from_ms, count = ledger.floor_ms, ledger.from_ms, ledger.count + 1
-    return Ledger(floor_ms, ledger.spans, SHARED, (), from_ms, time_ms, count, state.index, what)
-
-
 def rewrite_ranges(
     state: State, job: str, run: str, from_ms: int, to_ms: int, *, change: Callable[[Range], Range]
 ) -> None:
     """Changes what a job's ledger says within an interval of the occurrences of one run."""
-    for gone in _own_ledger(state, job).rewrite(run, from_ms, to_ms, change):
+    for gone in _own_ledger(state, state.jobs[job]).rewrite(run, from_ms, to_ms, change):
         leave_version(state, state.jobs[job], gone.version)
 
 
@@ -74,38 +54,24 @@ def divide_range(state: State, job: str, old: Range, parts: list[Range]) -> None
     """Puts parts in place of a range of a job's ledger; all are of its version."""
     if (past := state.versions.get((job, old.version))) is not None:
         past.uses += len(parts)
-    for gone in (old, *_own_ledger(state, job).divide(old, parts)):
+    for gone in (old, *_own_ledger(state, state.jobs[job]).divide(old, parts)):
         leave_version(state, state.jobs[job], gone.version)
 
 
-def _own_ledger(state: State, name: str) -> Ledger:
+def _own_ledger(state: State, job: Job) -> Ledger:
     """A job's ledger to write into: a capture that may still be read from keeps the old one."""
-    job = state.jobs[name]
-    ledger = job.ledger
+    ledger = state.ledger.get(job.name)
     if ledger is None:
-        ledger = Ledger(job.anchor_time_ms, epoch=state.captures)
+        ledger = state.ledger[job.name] = Ledger(job.anchor_time_ms, (), state.captures)
     elif ledger.epoch != state.captures:
-        ledger = ledger.copy(state.captures)
-    else:
-        return ledger
-    put_ledger(state, name, ledger)
+        ledger = state.ledger[job.name] = ledger.copy(state.captures)
     return ledger
-
-
-def put_ledger(state: State, name: str, ledger: Ledger) -> None:
-    state.jobs[name] = adjusted(state.jobs[name], ledger=ledger)
-
-
-def with_ledger(state: State, job: Job) -> Job:
-    """A job with its present ledger: it may have been read before that was written into."""
-    ledger = state.jobs[job.name].ledger
-    return job if job.ledger is ledger else adjusted(job, ledger=ledger)
 
 
 def end_version(state: State, job: Job) -> None:
     """Notes which nominal times a job's present version decided, before the next one begins."""
     span = Span(job.version, job.version_mark_time_ms, job.mark_time_ms)
-    ledger = _own_ledger(state, job.name)
+    ledger = _own_ledger(state, job)
     ledger.spans = (*ledger.spans, span)
     _forget_spans(state, job, ledger)
 
@@ -117,12 +83,13 @@ def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:
 
 def keep_version(state: State, job: Job) -> None:
     """A version that is over lives as long as a run or the ledger refers to it."""
-    runs, kept = state.runs, job.ledger
+    runs, kept = state.runs, state.ledger.get(job.name)
     uses = sum(runs[name].version == job.version for name in state.runs_by_job.get(job.name, ()))
     if kept is not None:
         uses += kept.versions().count(job.version)
     if uses:
         state.versions[job.name, job.version] = PastVersion(job.spec, uses)
+        state.usage.payload_bytes += len(job.payload)
     else:
         use_calendars(state, job.template, -1)
 
@@ -135,6 +102,7 @@ def leave_version(state: State, job: Job, version: int) -> None:
     past.uses -= 1
     if not past.uses:
         del state.versions[job.name, version]
+        state.usage.payload_bytes -= len(past.spec.payload)
         use_calendars(state, past.spec, -1)
 
 

@@ -5,6 +5,8 @@ The caches are bounded, and their content never affects replicated data.
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
 from tocsin_node.core.command import Plan, decode_definition
@@ -16,11 +18,13 @@ SHARED_MAX = 10_000  # definitions, and instants, of which every job has the sam
 class Interner:
     """Recently seen definitions and instants."""
 
-    __slots__ = ("_decoded", "_templates", "times")
+    __slots__ = ("_decoded", "_labels", "_parts", "_templates", "times")
 
     def __init__(self) -> None:
         self._templates: dict[JobSpec, JobSpec] = {}
         self._decoded: dict[bytes, JobSpec] = {}  # the same definitions, by their encoding
+        self._parts: dict[Any, Any] = {}  # field values of definitions
+        self._labels: dict[tuple[str, str], tuple[str, str]] = {}
         self.times: dict[int, int] = {}  # snapshot.py fills it in bulk
 
     def template(self, spec: JobSpec) -> JobSpec:
@@ -31,8 +35,28 @@ class Interner:
         if known is None:
             if len(self._templates) >= SHARED_MAX:
                 self._templates.clear()
-            known = self._templates[spec] = spec
+            known = self._with_shared_parts(spec)
+            self._templates[known] = known
         return known
+
+    def _with_shared_parts(self, spec: JobSpec) -> JobSpec:
+        """Definitions that differ still have most field values in common."""
+        for table in (self._parts, self._labels):
+            if len(table) >= SHARED_MAX:
+                table.clear()
+        share = self._parts.setdefault
+        return replace(
+            spec,
+            handler=share(spec.handler, spec.handler),
+            content_type=share(spec.content_type, spec.content_type),
+            queue=share(spec.queue, spec.queue),
+            schedules=share(spec.schedules, spec.schedules),
+            misfire_grace_ms=share(spec.misfire_grace_ms, spec.misfire_grace_ms),
+            retry=share(spec.retry, spec.retry),
+            lease_duration_ms=share(spec.lease_duration_ms, spec.lease_duration_ms),
+            attempt_timeout_ms=share(spec.attempt_timeout_ms, spec.attempt_timeout_ms),
+            labels=tuple(map(self._labels.setdefault, spec.labels, spec.labels)),
+        )
 
     def decoded(self, data: bytes) -> JobSpec:
         """A definition without its payload, as `CreateJobs` holds it; shared as well."""

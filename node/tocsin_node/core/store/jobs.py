@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Hashable
 from typing import TypeVar
 
-from tocsin_node.core.model import Job, JobSpec, namespace_of
-from tocsin_node.core.store.book import OrderedSet
-from tocsin_node.core.store.history import keep_version, leave_version, use_calendars, with_ledger
+from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
-from tocsin_node.core.store.runs import drop_run, find_book, release_terms
+from tocsin_node.core.store.run_index import OrderedSet
+from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
 _K = TypeVar("_K", bound=Hashable)
@@ -19,16 +19,9 @@ _K = TypeVar("_K", bound=Hashable)
 def put_job(state: State, job: Job) -> None:
     before = state.jobs.get(job.name)
     if before is None:
-        state.jobs_by_namespace[namespace_of(job.name)] += 1
-        state.jobs[job.name] = job
-        use_calendars(state, job.template, +1)
-        _index_after(state, None, job)
-        state.due.add(job)
-        index_key(state, job)
+        add_jobs(state, [job.name], [job])
     else:
-        if before.trail is not None and before.version != job.version:
-            find_book(state, job.name)  # its runs go on as they were made
-        job = with_ledger(state, job)
+        state.usage.payload_bytes += len(job.payload) - len(before.payload)
         changed = before.template is not job.template or before.deleted != job.deleted
         moved = before.due_time_ms != job.due_time_ms or before.paused != job.paused
         if changed:
@@ -40,8 +33,8 @@ def put_job(state: State, job: Job) -> None:
             use_calendars(state, job.template, +1)
             keep_version(state, before)
         state.jobs[job.name] = job
-        if (changed or before.version != job.version) and job.name in state.books:
-            release_terms(state, state.books[job.name])
+        if changed and job.name in state.run_indexes:
+            state.run_indexes[job.name].max_held = job.template.max_concurrent_runs
         if changed or moved:
             state.due.add(job)
         if changed:
@@ -53,18 +46,13 @@ def put_job(state: State, job: Job) -> None:
     state.changed_jobs[job.name], state.has_edits = job, True
 
 
-def add_jobs(state: State, names: list[str], jobs: list[Job], *, indexed: bool) -> None:
-    """Stores jobs of which none was there, with what `put_job` does for the indexes of each.
-
-    Args:
-        indexed: whether the definition of any `is_indexed`.
-    """
+def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
+    """Stores and indexes new jobs."""
     state.has_edits = True
     state.jobs.update(zip(names, jobs, strict=True))
     state.jobs_by_namespace.update(count_namespaces(names))
     state.due.add_all(jobs)
-    if not indexed:
-        return
+    state.usage.payload_bytes += sum([len(job.payload) for job in jobs])
     for job in jobs:
         template = job.template
         if template.concurrency_key:
@@ -75,28 +63,6 @@ def add_jobs(state: State, names: list[str], jobs: list[Job], *, indexed: bool) 
             _index_after(state, None, job)
         if job.watch is not None:
             state.alerts.index(job)
-
-
-def is_indexed(template: JobSpec) -> bool:
-    """Whether a job of such a definition is in more indexes than those of names and times."""
-    return bool(
-        template.concurrency_key
-        or template.exclusions
-        or template.after
-        or template.notify is not None
-        or template.must_succeed_within_ms
-    )
-
-
-def move_on(state: State, moved: list[Job]) -> None:
-    """Stores jobs that differ in their marks and plans alone, after a fire.
-
-    They have one plan, and are neither paused nor deleted.
-    """
-    by_name = {job.name: with_ledger(state, job) for job in moved}
-    state.jobs.update(by_name)
-    state.changed_jobs.update(by_name)
-    state.due.add_together(by_name)
 
 
 def drop_job(state: State, name: str) -> None:
@@ -110,8 +76,10 @@ def drop_job(state: State, name: str) -> None:
     state.jobs_by_namespace[namespace_of(name)] -= 1
     state.due.leave(job)
     unindex_key(state, job)
-    if job.ledger is not None:
-        for version in job.ledger.versions():
+    state.run_indexes.pop(name, None)
+    state.usage.payload_bytes -= len(job.payload)
+    if (ledger := state.ledger.pop(name, None)) is not None:
+        for version in ledger.versions():
             leave_version(state, job, version)
     use_calendars(state, job.template, -1)
     state.failing.pop(name, None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 
 from tocsin_node.core.model import Job, Run, Scope
-from tocsin_node.core.store.cells import key_scope
+from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.state import State
 
 
@@ -32,7 +32,7 @@ def unindex_key(state: State, job: Job) -> None:
 
 
 def index_stray(state: State, run: Run) -> None:
-    spec, job = state.template_of(run), state.jobs[run.job]
+    spec, job = run.template, state.jobs[run.job]
     scope = key_scope(run.job, spec)
     if scope is not None and (job.deleted or key_scope(job.name, job.template) != scope):
         state.strays[run.name] = (scope, spec.max_concurrent_per_key)

@@ -34,7 +34,10 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
     to_ms: int = 0
     count: int = 0
     index: int = 0
-    what: What = _NOTHING
+    outcome: Outcome = Outcome.RUN
+    run: str = ""
+    reason: str = ""
+    version: int = 0
 
     @property
     def ranges(self) -> tuple[Range, ...]:
@@ -48,17 +51,7 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
     def copy(self, epoch: int) -> Ledger:
         """One to write into, while this one stays as it is."""
         older = list(self.older) if self.older else ()
-        return Ledger(
-            self.floor_ms,
-            self.spans,
-            epoch,
-            older,
-            self.from_ms,
-            self.to_ms,
-            self.count,
-            self.index,
-            self.what,
-        )
+        return msgspec.structs.replace(self, epoch=epoch, older=older)
 
     def fill(self, ranges: Iterable[Range]) -> None:
         """Puts ranges in place of those that it has."""
@@ -66,11 +59,12 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         newest = kept.pop() if kept else Range(0, 0, 0, *_NOTHING, 0)
         self.older = kept or ()
         self.from_ms, self.to_ms, self.count = newest.from_ms, newest.to_ms, newest.count
-        self.index, self.what = newest.index, _what(newest)
+        self.index = newest.index
+        self.outcome, self.run, self.reason, self.version = _what(newest)
 
     def add(self, from_ms: int, to_ms: int, count: int, index: int, what: What) -> None:
         """Adds a range behind all others; it becomes one with the newest if that is alike."""
-        if self.count and self.what == what:
+        if self.count and (self.outcome, self.run, self.reason, self.version) == what:
             self.to_ms = to_ms
             self.count += count
             self.index = index
@@ -80,7 +74,8 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
                 self.older = list(self.older)
             self.older.append(self._newest())
         self.from_ms, self.to_ms, self.count = from_ms, to_ms, count
-        self.index, self.what = index, what
+        self.index = index
+        self.outcome, self.run, self.reason, self.version = what
 
     def rewrite(
         self, run: str, from_ms: int, to_ms: int, change: Callable[[Range], Range]
@@ -151,7 +146,8 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         return dropped
 
     def _newest(self) -> Range:
-        return Range(self.from_ms, self.to_ms, self.count, *self.what, self.index)
+        what = self.outcome, self.run, self.reason, self.version
+        return Range(self.from_ms, self.to_ms, self.count, *what, self.index)
 
 
 def _merge_left(ranges: list[Range], at: int, gone: list[Range]) -> bool:

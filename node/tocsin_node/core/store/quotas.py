@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import Run, namespace_of
-from tocsin_node.core.store.waiting import Waiting
 
 
 class PendingQuotas:
@@ -38,13 +37,13 @@ class PendingQuotas:
             else:
                 names.pop(name, None)
 
-    def configure(self, policies: Iterable[NamespacePolicy], waiting: Waiting) -> None:
+    def configure(self, policies: Iterable[NamespacePolicy], waiting: Iterable[str]) -> None:
         """Adopts the quotas. Scans the waiting runs only if a namespace had none before."""
         self._limits = {
             each.name: each.max_pending_runs for each in policies if each.max_pending_runs
         }
         new = tuple(f"{name}/" for name in self._limits if name not in self._waiting)
         self._waiting = {name: self._waiting.get(name, {}) for name in self._limits}
-        for name in waiting.names() if new else ():
-            if name.startswith(new) and name in waiting:
+        for name in waiting if new else ():
+            if name.startswith(new):
                 self.admit(name)

@@ -1,7 +1,7 @@
 """The replicated state, with the indexes that answer the leader's questions quickly.
 
 State holds the fields, lookups and simple setters. Changes that affect several indexes are
-functions in jobs.py, leases.py, runs.py, history.py and keys.py. Only machine.py and the code it
+functions in jobs.py, runs.py, history.py and keys.py. Only machine.py and the code it
 calls change replicated data. Indexes are never replicated; snapshot.py rebuilds them.
 Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
 """
@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection
+from operator import attrgetter
 from typing import TypeVar
 
-from tocsin_node.core.command import Decision, Plan
+from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
     BulkOperation,
     Calendar,
@@ -23,11 +24,8 @@ from tocsin_node.core.model import (
     JobSpec,
     Limits,
     Origin,
-    Overlap,
-    Phase,
     Restored,
     Run,
-    RunState,
     Scope,
     ScopeKind,
     ScopeLimits,
@@ -35,23 +33,21 @@ from tocsin_node.core.model import (
     Term,
     TimeBase,
     ZoneRules,
-    namespace_of,
 )
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
-from tocsin_node.core.store.book import Book, Finished, OrderedSet
-from tocsin_node.core.store.cells import Cells
+from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
-from tocsin_node.core.store.herd import Herds, Trail, run_under_way, runs_of
 from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.quotas import PendingQuotas
 from tocsin_node.core.store.requests import Requests
+from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
+from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
-from tocsin_node.core.store.waiting import Waiting
 
 TERMS_MAX = 1_000  # terms whose first entry is known
 # What one entry drops beyond as many as it adds, so that none takes long: further ones follow with
@@ -60,53 +56,32 @@ RUNS_DROPPED_MAX = 500
 
 _D = TypeVar("_D")
 
-# Looking up a member of an enumeration costs more than what is done with it.
-_ALLOW = Overlap.ALLOW
-_PENDING = RunState.PENDING
 
-
-class _Ledgers:
-    """Ledgers by job name; of a job that has decided nothing, one that is not kept."""
+class _Ledgers(dict[str, Ledger]):
+    """Ledgers by job name. A job that has decided nothing yields an empty one, not stored."""
 
     __slots__ = ("_jobs",)
 
     def __init__(self, jobs: dict[str, Job]) -> None:
+        keep_hashes(self)
         self._jobs = jobs
 
-    def __getitem__(self, name: str) -> Ledger:
-        job = self._jobs[name]
-        return job.ledger or Ledger(job.anchor_time_ms)
+    def __missing__(self, name: str) -> Ledger:
+        return Ledger(self._jobs[name].anchor_time_ms)
 
 
 class _ByJob:
-    """What is known of each job's runs, for those who read it by the job's name.
+    """One field of the run indexes, by job name."""
 
-    Args:
-        field: of the job's book.
-        has: whether the run of a job without a book is among them that has not ended; None: all
-            runs are.
-    """
+    __slots__ = ("_field", "_indexes")
 
-    __slots__ = ("_books", "_field", "_has", "_jobs", "_runs")
-
-    def __init__(
-        self, state: State, field: str, has: Callable[[Job, Run], bool] | None = None
-    ) -> None:
-        self._books, self._jobs, self._runs = state.books, state.jobs, state.runs
-        self._field, self._has = field, has
+    def __init__(self, indexes: dict[str, RunIndex], field: str) -> None:
+        self._indexes = indexes
+        self._field: Callable[[RunIndex], Names] = attrgetter(field)
 
     def get(self, job: str, default: _D) -> Collection[str] | _D:
-        book = self._books.get(job)
-        if book is not None:
-            names: Collection[str] = getattr(book, self._field)
-            return names
-        known = self._jobs.get(job)
-        if known is None or known.trail is None:
-            return default
-        if self._has is None:
-            return tuple(run.name for run in runs_of(known, self._runs)) or default
-        run = run_under_way(known, self._runs)
-        return default if run is None or not self._has(known, run) else (run.name,)
+        own = self._indexes.get(job)
+        return default if own is None else self._field(own)
 
 
 class State:
@@ -119,26 +94,24 @@ class State:
     # An instance with more than some 30 attributes is searched as a dict, which costs each step of
     # each entry more.
     __slots__ = (
-        "_gated",
         "access",
         "active",
         "alerts",
         "alone_index",
         "base",
         "beginnings",
-        "books",
         "calendar_jobs",
         "calendar_uses",
         "calendar_versions",
         "calendars",
         "captures",
-        "cells",
         "changed_calendars",
         "changed_gates",
         "changed_jobs",
         "changed_runs",
         "changed_wide",
         "changed_zones",
+        "counters",
         "dependants",
         "dropped_events",
         "due",
@@ -152,26 +125,25 @@ class State:
         "finished",
         "gates",
         "has_edits",
-        "herds",
         "incarnation",
         "index",
         "interner",
         "jobs",
         "jobs_by_namespace",
+        "key_leases",
         "key_limits",
         "leases",
         "ledger",
-        "left_books",
         "limits",
-        "loaded_indexed",
         "loaded_templates",
-        "moves",
+        "namespace_leases",
         "pending",
-        "plain",
+        "queue_leases",
         "quotas",
         "requests",
         "restored",
         "run_drops_left",
+        "run_indexes",
         "runs",
         "runs_by_job",
         "schema",
@@ -182,6 +154,7 @@ class State:
         "time_ms",
         "tombstones",
         "tzdata",
+        "usage",
         "versions",
         "waiting",
         "wide",
@@ -210,7 +183,6 @@ class State:
         self.fences = Fences()
         self.access = Access()
         self.gates: dict[Scope, ScopeLimits] = {}
-        self._gated: dict[ScopeKind, OrderedSet] = {ScopeKind.QUEUE: {}, ScopeKind.NAMESPACE: {}}
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
         self.wide: dict[int, BulkOperation] = {}  # by id, those that go on and the last that ended
@@ -224,14 +196,10 @@ class State:
         self.entry_events = 0  # runs of subscriptions that this entry has made
         self.captures = 0
         self.loaded_templates: list[JobSpec] = []  # while a snapshot is read
-        self.loaded_indexed: set[int] = set()  # which of them `is_indexed`
-        # Definitions of which creations.py knows that they are plain, by id, and under which zones.
-        self.plain: tuple[dict[str, str], dict[int, JobSpec]] = ({}, {})
         self.interner = Interner()
         self.changed_gates: dict[Scope, None] = {}
         # By the entry that is being applied, runs as it leaves them; None: gone.
         self.changed_runs: dict[str, Run | None] = {}
-        # Jobs as well, but for their ledgers, which may have been written into since.
         self.changed_jobs: dict[str, Job | None] = {}
         self.has_edits = False  # whether jobs did more in that entry than to fire
         self.changed_calendars: OrderedSet = {}
@@ -239,16 +207,16 @@ class State:
         self.changed_zones: dict[tuple[str, str], None] = {}  # whose rules are kept from now on
         # -- indexes
         self.jobs_by_namespace: Counter[str] = Counter()
-        # By job, of those of whose runs there is more to say than herd.py does; see runs.py.
-        self.books: dict[str, Book] = keep_hashes({})
-        self.runs_by_job = _ByJob(self, "runs")
-        self.active = _ByJob(self, "active", lambda job, run: run.lease is not None)
-        self.excluding = _ByJob(self, "excluding", _excludes)
-        self.pending = _ByJob(self, "pending", lambda job, run: run.state is _PENDING)
+        self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job, from its first run on
+        self.runs_by_job = _ByJob(self.run_indexes, "runs")
+        self.active = _ByJob(self.run_indexes, "active")
+        self.excluding = _ByJob(self.run_indexes, "excluding")
+        self.pending = _ByJob(self.run_indexes, "pending")
+        self.waiting: OrderedSet = keep_hashes({})  # runs in PENDING or RETRY_WAIT
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.key_limits: dict[Scope, Counter[int]] = {}  # what applies to each concurrency key
-        self.failed: dict[str, OrderedSet] = {}  # dead letters, by job, of those that have any
+        self.failed: dict[str, Names] = {}  # dead letters, by job, of those that have any
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
         self.tombstones: OrderedSet = {}  # deleted jobs of which a run has not ended
@@ -258,15 +226,10 @@ class State:
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
         self.quotas = PendingQuotas()
-        self.cells = Cells()
-        self.herds = Herds(self.cells)
-        self.waiting = Waiting(self.runs, self.herds)
-        # What the entry that is being applied has left. It knows of the grants of the entry, which
-        # must not be forgotten before the entry is over.
-        self.left_books: dict[str, Book] = {}
-        # Phases that the entry being applied has led to, by the objects that they follow from; and
-        # these, so that no other object comes to their places.
-        self.moves: dict[tuple[int, int, int], tuple[Phase, Phase, Plan | None, Trail | None]] = {}
+        kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
+        self.counters = {kind: LeaseCounters(kind, self.gates) for kind in kinds}
+        self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
+        self.usage = Usage()
         self.alone_index = 0  # of the entry with the newest grant under a limit of one
         self.strays: dict[str, tuple[Scope, int]] = {}  # held runs whose job has left their key
         self.feed = ChangeFeed(self.runs)
@@ -288,13 +251,10 @@ class State:
 
     def template_of(self, run: Run) -> JobSpec:
         """The same, of which only the payload may be missing."""
-        book = self.books.get(run.job)
-        if book is not None and book.version == run.version:
-            return book.template
-        return self.template_and_payload(run.job, run.version)[0]
+        return run.template
 
     def queue_of(self, run: Run) -> str:
-        return run.herd.key.queue if run.herd is not None else self.template_of(run).queue
+        return run.template.queue
 
     def definition(self, name: str, version: int) -> JobSpec:
         """A version of a job's definition, the present one or one that something refers to."""
@@ -313,19 +273,9 @@ class State:
 
     def held_in(self, scope: Scope) -> int:
         """How many live leases a scope has."""
-        if scope[0] is ScopeKind.JOB:
-            book = self.books.get(scope[1])
-            return len(self.active.get(scope[1], ())) if book is None else book.held
-        return self.cells.held_in(scope)
-
-    def has_gate(self, queue: str, name: str) -> bool:
-        """Whether limits or a missing grant apply to a queue and the namespace of a job or run."""
-        if self.access.enabled and self.access.withholds(queue, name):
-            return True
-        if not self.gates:
-            return False
-        queues, namespaces = self._gated.values()
-        return queue in queues or (bool(namespaces) and namespace_of(name) in namespaces)
+        kind, name = scope
+        counter = (self.run_indexes if kind is ScopeKind.JOB else self.counters[kind]).get(name)
+        return 0 if counter is None else counter.held
 
     def calendars_of(self, spec: JobSpec) -> tuple[CalendarSpec, ...]:
         """The calendars that a stored definition was planned under, as they were then."""
@@ -346,16 +296,13 @@ class State:
         return None if fence is None or fence.end_time_ms <= self.time_ms else fence
 
     def unfinished(self) -> list[str]:
-        """Names of all runs that have not ended, each once; some that have may be among them."""
-        runs = self.runs
-        held = [name for name in self.leases if runs[name].herd is None]
-        return [*self.waiting.names(), *held]
+        """Names of all runs that have not ended."""
+        return [*self.waiting, *self.leases]
 
     def is_idle(self, job: Job) -> bool:
         """Whether each run of a job has ended."""
-        if (book := self.books.get(job.name)) is not None:
-            return not (book.pending or book.active)
-        return run_under_way(job, self.runs) is None
+        own = self.run_indexes.get(job.name)
+        return own is None or not (own.pending or own.active)
 
     # -- changes, for what machine.py calls --------------------------------------------------------
 
@@ -367,13 +314,9 @@ class State:
         self.run_drops_left = RUNS_DROPPED_MAX
         self.requests.begin_entry()
         self.fences.begin_entry()
-        if self.left_books:
-            self.left_books = {}
         self.entry_events, self.beginnings, self.has_edits = 0, {}, False
-        if self.moves:
-            self.moves = {}
-        self.cells.begin_entry()
-        self.herds.begin_entry()
+        for counters in self.counters.values():
+            counters.remove_unused()
 
     def end_entry(self) -> None:
         """Notes what the entry has changed, for those who ask by log index."""
@@ -395,17 +338,19 @@ class State:
 
     def put_gate(self, gate: ScopeLimits) -> None:
         self.gates[gate.kind, gate.name] = gate
-        self._gated[gate.kind][gate.name] = None
+        self.counters[gate.kind][gate.name].gate = gate
         self.changed_gates[gate.kind, gate.name] = None
 
     def drop_gate(self, scope: Scope) -> None:
         del self.gates[scope]
-        del self._gated[scope[0]][scope[1]]
+        kind, name = scope
+        self.counters[kind][name].gate = None
+        self.counters[kind].maybe_unused.append(name)
         self.changed_gates[scope] = None
 
     def spend(self, scope: Scope, gate: ScopeLimits) -> None:
         """Notes the level of a gate's bucket; its settings are as they were."""
-        self.gates[scope] = gate
+        self.gates[scope] = self.counters[gate.kind][gate.name].gate = gate
 
     def put_wide(self, change: BulkOperation) -> None:
         self.wide[change.id] = change
@@ -425,7 +370,3 @@ class State:
 
     def drop_zone_rules(self, named: tuple[str, str]) -> None:
         del self.zone_rules[named]
-
-
-def _excludes(job: Job, run: Run) -> bool:
-    return run.lease is not None and job.template.overlap is not _ALLOW

@@ -1,4 +1,4 @@
-"""Jobs whose runs take the usual course: what they share, and that nobody else can tell."""
+"""Fires, grants and successes in groups, and the records that their runs share."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.batch import pack
+from tocsin_node.core.batch import Grants, MixedFires, pack, single_commands
 from tocsin_node.core.model import (
     AttemptOutcome,
     JobSpec,
@@ -16,9 +16,8 @@ from tocsin_node.core.model import (
     ScheduleKind,
     ScopeKind,
 )
-from tocsin_node.core.result import Result
+from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store.runs import find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
@@ -72,10 +71,6 @@ def nodes(m: Machine) -> Nodes:
     return Nodes(m)
 
 
-def trails(state: State) -> int:
-    return len({id(job.trail) for job in state.jobs.values()})
-
-
 def test_jobs_with_one_ledger_after_a_restart_write_each_into_its_own(nodes: Nodes) -> None:
     nodes.due()
     nodes.due()  # skipped, as the first runs have not ended
@@ -89,32 +84,39 @@ def test_jobs_with_one_ledger_after_a_restart_write_each_into_its_own(nodes: Nod
     nodes.check()
 
 
-def test_jobs_go_together_again_after_a_restart(nodes: Nodes) -> None:
-    nodes.due()
-    nodes.finish()
-    state = nodes.restart()
-    nodes.due()
-    assert trails(state) == 1
-    assert not state.books
+def test_jobs_that_differ_fire_as_one_group_and_share_records(m: Machine) -> None:
+    minutely = (Schedule(ScheduleKind.CRON, cron="* * * * *"),)
+    jobs = []
+    for n in range(4):
+        m.now_ms += 1
+        jobs.append(m.create(f"t{n}/j", schedules=minutely, queue=f"q{n}", max_concurrent_runs=n))
+    m.now_ms += 60_000
+    names, uids = [job.name for job in jobs], [job.uid for job in jobs]
+    marks = [job.mark_time_ms for job in jobs]
+    marks[-1] = marks[0]  # stale
+    group = MixedFires(marks[0], *planner.due(jobs[0], m.now_ms), names, uids, uids, marks)
+    assert single_commands(*pack([group]))[:3] == [m.fire(name) for name in names[:3]]
+    *fired, stale = m.apply(group)
+    assert (fired, stale.reason) == ([Applied()] * 3, Reason.STALE_PLAN)
+    Nodes(m).finish()
+    assert len(m.state.finished) == 3
+    assert len({(id(run.origin), id(run.stage)) for run in m.state.runs.values()}) == 1
 
 
-def test_a_job_that_had_a_book_goes_with_the_others_again(m: Machine, nodes: Nodes) -> None:
-    m.limits(runs_per_job=3)
-    nodes.due()
-    nodes.finish()
-    assert find_book(m.state, NAMES[0]) is not None
-    for _ in range(5):
-        nodes.due()
-        nodes.finish()
-    assert trails(m.state) == 1
-    assert not m.state.books
+def test_a_cached_plan_respects_each_jobs_grace_and_jitter(m: Machine) -> None:
+    minutely = (Schedule(ScheduleKind.CRON, cron="* * * * *"),)
+    kinds = {}, {"misfire_grace_ms": 1_000}, {"jitter_ms": 4_000}, {"priority": 1}
+    jobs = [m.create(f"t/j{n}", schedules=minutely, **kind) for n, kind in enumerate(kinds)]
+    decisions = [planner.due(job, m.now_ms + 65_000)[0][0] for job in jobs]
+    assert [each.late for each in decisions] == [False, True, False, False]
+    assert [each.due_time_ms for each in decisions] == [job.due_time_ms for job in jobs]
 
 
-def test_a_limit_elsewhere_leaves_a_herd_as_it_is(m: Machine, nodes: Nodes) -> None:
+def test_a_group_is_limited_by_its_own_queue_only(m: Machine, nodes: Nodes) -> None:
     m.done(c.SetGate(m.request(), ScopeKind.QUEUE, "mail", 0, max_held=1, rate_runs=0, burst=1))
     nodes.due()
     nodes.finish()
-    assert not m.state.books
+    assert len(m.state.finished) == len(NAMES)
     m.done(c.SetGate(m.request(), ScopeKind.QUEUE, "default", 0, max_held=1, rate_runs=0, burst=1))
     nodes.due()
     granted = nodes.entry(*(c.Grant(run, "w1", "i1") for run in list(m.state.waiting)))
@@ -134,7 +136,6 @@ def test_a_run_that_is_made_once_more_waits_once(m: Machine, nodes: Nodes) -> No
     m.now_ms = at_ms
     nodes.fire("default/again", "default/other", "default/too")
     again, other, too = sorted(m.state.waiting)
-    assert m.state.runs[again].herd is m.state.runs[other].herd is not None
     nodes.entry(*(c.Grant(run, "w1", "i1") for run in (again, too)))
     token = m.state.index
     nodes.entry(*(c.Complete(run, token, AttemptOutcome.SUCCEEDED) for run in (again, too)))
@@ -146,3 +147,24 @@ def test_a_run_that_is_made_once_more_waits_once(m: Machine, nodes: Nodes) -> No
     assert m.state.unfinished().count(again) == 1
     m.succeed(again, token)
     assert list(m.state.waiting) == [other]
+
+
+def test_a_paused_job_or_an_old_version_does_not_fire(m: Machine) -> None:
+    job = m.create()
+    seen = job.name, job.uid, job.version, job.mark_time_ms
+    plan = c.Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
+    m.now_ms += 10_000
+    old = m.fire()
+    job = m.done(c.UpdateJob(m.request(), *seen, job.spec, (), plan))
+    assert m.refused(old) is Reason.STALE_PLAN
+    m.done(c.PauseJob(m.request(), job.name, job.uid, job.version, job.mark_time_ms, "", (), plan))
+    assert m.refused(m.fire()) is Reason.STALE_PLAN
+
+
+def test_a_limit_of_one_holds_for_the_entry_that_removes_it(m: Machine, nodes: Nodes) -> None:
+    m.done(c.SetGate(m.request(), ScopeKind.QUEUE, "default", 0, max_held=1, rate_runs=0, burst=1))
+    nodes.due()
+    first, *others = m.state.waiting
+    removal = c.DeleteGate(m.request(), ScopeKind.QUEUE, "default", 0)
+    m.apply(c.Grant(first, "w", "i"), removal, Grants("w", "i", others))
+    assert list(m.state.leases) == [first]

@@ -8,17 +8,17 @@ is. Random batches, stored both ways, hold both to be the same.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import repeat
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
-from tocsin_node.core.model import Job, JobSpec, Phase
+from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules import alerts, checks, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
-from tocsin_node.core.store.interning import SHARED_MAX
-from tocsin_node.core.store.jobs import add_jobs, count_namespaces, is_indexed
+from tocsin_node.core.store.jobs import add_jobs, count_namespaces
 from tocsin_node.core.store.state import State
 
 _NO_REQUEST = RequestKey("", b"")  # of each job: the batch has one for all
@@ -43,32 +43,28 @@ def create_all(state: State, command: CreateJobs) -> bool:
     """Stores the jobs, if that takes no more than this; False: nothing was done."""
     names, count = command.names, len(command.names)
     templates = list(map(state.interner.decoded, command.definitions))
-    plain = _are_plain(state, templates)
-    if not _has_room(state, names):
-        return False
-    if not plain and any(_is_special(state, each) for each in templates):
+    if not _has_room(state, names) or _need_checks(state, templates):
         return False
     index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
     next_times = [state.interner.time(each) for each in command.next_times_ms]
-    watches = [None if plain else alerts.begun(each, now_ms=now_ms) for each in templates]
+    watches = [alerts.begun(each, now_ms=now_ms) for each in templates]
     numbers = _each(command.numbers, count)
     planned = [next_times[number] for number in numbers]
-    times = list(zip(planned, _due_times(planned, command.delays_ms), strict=True))
-    phases = {
-        each: Phase(index, index, now_ms, now_ms, mark_ms, mark_ms, mark_ms, *each)
-        for each in dict.fromkeys(times)
-    }
+    common = index, index, now_ms, now_ms, mark_ms, mark_ms, mark_ms
     jobs = list(
         map(
             Job,
             names,
             [templates[number] for number in numbers],
-            [phases[each] for each in times],
+            *map(repeat, common),
+            planned,
+            _due_times(planned, command.delays_ms),
+            *map(repeat, (False, "", False, 0)),  # paused, pause_note, deleted, run_count
             _each(command.payloads, count),
             [watches[number] for number in numbers],
         )
     )
-    add_jobs(state, names, jobs, indexed=not plain and any(map(is_indexed, templates)))
+    add_jobs(state, names, jobs)
     state.changed_jobs.update(zip(names, jobs, strict=True))
     return True
 
@@ -103,27 +99,12 @@ def _has_room(state: State, names: list[str]) -> bool:
     )
 
 
-def _are_plain(state: State, templates: list[JobSpec]) -> bool:
-    """Whether nothing but names and limits may forbid jobs of these definitions, and no index but
-    those of names and times has them. It is asked once of each definition, not in each batch.
-    """
-    zones_then, known = state.plain
-    if zones_then != state.zones or len(known) >= SHARED_MAX:
-        known = {}
-        state.plain = dict(state.zones), known
-    for template in templates:
-        if id(template) not in known:
-            if _is_special(state, template) or is_indexed(template):
-                return False
-            known[id(template)] = template  # which keeps its id from being another's
-    return True
-
-
-def _is_special(state: State, spec: JobSpec) -> bool:
-    """Whether more than names and limits may forbid such a job."""
-    if spec.after or spec.exclusions or spec.notify is not None:
-        return True
-    return zones.refusal(state, spec) is not None
+def _need_checks(state: State, templates: list[JobSpec]) -> bool:
+    """Whether more than names and limits may forbid a job of these definitions."""
+    for spec in templates:
+        if spec.after or spec.exclusions or spec.notify is not None or zones.refusal(state, spec):
+            return True
+    return False
 
 
 def _due_times(planned: list[int | None], delays_ms: list[int]) -> list[int | None]:

@@ -1,7 +1,4 @@
-"""Many runs at a time and one by one: what usual.py does is what core/rules/runs.py does.
-
-Most jobs here have nothing that would hand their runs back, which is rare in the other histories.
-"""
+"""A group of commands has the same effect as its commands applied one by one."""
 
 from __future__ import annotations
 
@@ -33,7 +30,6 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules import occurrences
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.store.runs import close_books, find_book
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, apply_payloads
@@ -43,6 +39,7 @@ OVERLAPS = (Overlap.QUEUE_ONE, Overlap.QUEUE_ONE, Overlap.ALLOW, Overlap.SKIP)
 EVERY = (Schedule(ScheduleKind.EVERY, every_ms=10_000),)
 OTHERS: tuple[dict[str, Any], ...] = (
     {"max_runs": 3},
+    {"lease_duration_ms": 7_000},
     {"start_deadline_ms": 5_000},
     {"max_concurrent_runs": 1},
 )
@@ -66,10 +63,11 @@ class Twins:
         self.chance = random.Random(seed)
         self.single, self.many, self.now_ms = State(), State(), 1_800_000_000_000
         self.next_index = 1
+        self.log = []
         limits = replace(Limits(), runs_per_job=self.chance.choice((0, 1, 3)))
         self.apply([c.BeginTerm(1, "n1", limits, "wall")])
         self.apply([self.creation(number) for number in range(12)])
-        if self.chance.random() < 0.5:  # then jobs that are alike share their phase
+        if self.chance.random() < 0.5:
             self.many = restore(snapshot(self.many))
         if self.chance.random() < 0.5:
             spec = JobSpec("tell", notify=Notify(tuple(EventKind)))
@@ -89,6 +87,7 @@ class Twins:
         index, self.next_index = self.next_index, self.next_index + self.chance.randint(1, 5)
         one_by_one = machine.apply_entry(self.single, index, self.now_ms, commands)
         payloads = pack(commands)
+        self.log.append((index, self.now_ms, payloads))
         together = [
             result
             for each in apply_payloads(self.many, index, self.now_ms, payloads)
@@ -96,22 +95,11 @@ class Twins:
         ]
         assert together == one_by_one
         assert snapshot(self.many) == snapshot(self.single)
-        assert indexes(self.many, books=False) == indexes(self.single, books=False)
+        assert indexes(self.many) == indexes(self.single)
         assert self.many.changed_runs == self.single.changed_runs
         assert told(self.many) == told(self.many, anew=True)
-        self.ask()
-
-    def ask(self) -> None:
-        """What may happen on a node between two entries, and must make no difference to others."""
-        many, kind = self.many, self.chance.random()
-        if kind < 0.02:
-            assert indexes(many) == indexes(self.single)
-        elif kind < 0.04:
-            self.many = restore(snapshot(many))
-        elif kind < 0.06:
-            close_books(many)
-        elif kind < 0.3:
-            find_book(many, self.chance.choice(list(many.jobs or ("default/none",))))
+        if self.chance.random() < 0.03:
+            self.many = restore(snapshot(self.many))
 
     def step(self) -> None:
         if self.chance.random() < 0.1:
@@ -211,10 +199,11 @@ class Twins:
             self.apply([c.UpdateJob(key, job.name, *seen, spec, decisions, plan)])
 
 
-def play(seed: int) -> None:
+def play(seed: int) -> Twins:
     twins = Twins(seed)
     for _ in range(40):
         twins.step()
+    return twins
 
 
 @pytest.mark.parametrize("seed", range(40))

@@ -1,0 +1,102 @@
+"""What is known of one job's runs, and in which order runs have ended.
+
+Owns the indexes that the state keeps by job. They follow from the runs and are never replicated.
+Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import islice
+from typing import ClassVar
+
+import msgspec
+
+from tocsin_node.core.model import Scope, ScopeKind
+
+OrderedSet = dict[str, None]
+# An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
+Names = dict[str, None] | tuple[str, ...]
+
+FINISHED_SHIFT = 3  # runs that ended within so many log indexes (a power of two) share a dict
+
+
+class RunIndex(msgspec.Struct, gc=False, eq=False):
+    """The runs of one job, by state. It also serves as the job's `LeaseCounter`."""
+
+    gate: ClassVar[None] = None
+
+    name: str
+    namespace: str
+    max_held: int  # `max_concurrent_runs` of the job's current definition
+    runs: Names = ()  # all, in order of creation
+    pending: Names = ()
+    scheduled: Names = ()  # pending occurrences that were never granted
+    shuffled: bool = False  # `scheduled` may not be in order of nominal time
+    active: Names = ()  # LEASED or RETRY_WAIT
+    excluding: Names = ()  # active runs that allow no overlap
+    done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
+    failed: Names = ()
+    held: int = 0
+    granted_index: int = 0
+    alone_index: int = 0
+
+    @property
+    def scope(self) -> Scope:
+        return ScopeKind.JOB, self.name
+
+
+def added(names: Names, name: str) -> Names:
+    """The set with a name appended. A dict is changed in place."""
+    if isinstance(names, dict):
+        names[name] = None
+        return names
+    return {names[0]: None, name: None} if names else (name,)
+
+
+def without(names: Names, name: str) -> Names:
+    """The set without a name, which need not be in it. A dict is changed in place."""
+    if isinstance(names, dict):
+        names.pop(name, None)
+        return names or ()
+    return () if name in names else names
+
+
+class Finished:
+    """The runs that have ended, in order of their end, kept by the log index of it."""
+
+    __slots__ = ("_buckets", "_count")
+
+    def __init__(self) -> None:
+        self._buckets: OrderedDict[int, OrderedSet] = OrderedDict()
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, name: str, end_index: int) -> None:
+        key = end_index >> FINISHED_SHIFT
+        bucket = self._buckets.get(key)
+        if bucket is None:
+            bucket = self._buckets[key] = {}
+        bucket[name] = None
+        self._count += 1
+
+    def drop(self, name: str, end_index: int) -> None:
+        """Raises KeyError for a run that is not among them."""
+        key = end_index >> FINISHED_SHIFT
+        bucket = self._buckets[key]
+        del bucket[name]
+        if not bucket:
+            del self._buckets[key]
+        self._count -= 1
+
+    def oldest(self, most: int) -> list[str]:
+        """The first ones, some of them but at most so many, in order; of all there are if any."""
+        return list(islice(next(iter(self._buckets.values()), ()), most))
+
+    def pieces(self) -> Iterator[list[str]]:
+        """All of them, in order."""
+        for bucket in self._buckets.values():
+            yield list(bucket)

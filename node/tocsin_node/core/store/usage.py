@@ -1,0 +1,52 @@
+"""Counts the bytes of user data in the state. The totals are derived and not replicated."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from tocsin_node.core.model import Run
+
+
+class Usage:
+    """Byte totals, and the runs that have output: a result or error messages."""
+
+    __slots__ = ("_outputs", "checkpoint_bytes", "output_bytes", "payload_bytes")
+
+    def __init__(self) -> None:
+        self.payload_bytes = 0  # of jobs, their past versions and triggered runs
+        self.checkpoint_bytes = 0
+        self.output_bytes = 0
+        # Output size by run, grouped by the log index that ended the run's last attempt.
+        self._outputs: OrderedDict[int, dict[str, int]] = OrderedDict()
+
+    def change_run(self, before: Run | None, after: Run | None) -> None:
+        """Accounts for a run that was created, changed or removed."""
+        sizes = None
+        if before is not None:
+            stage = before.stage
+            self.payload_bytes -= len(before.origin.payload or b"")
+            self.checkpoint_bytes -= len(stage.checkpoint)
+            if stage.attempts and (sizes := self._outputs.get(key := stage.attempts[-1].end_index)):
+                self.output_bytes -= sizes.pop(before.name, 0)
+        if after is not None:
+            stage = after.stage
+            self.payload_bytes += len(after.origin.payload or b"")
+            self.checkpoint_bytes += len(stage.checkpoint)
+            size = len(after.result)
+            for attempt in stage.attempts:
+                if attempt.error_message:
+                    size += len(attempt.error_message.encode())
+            if size:
+                self._outputs.setdefault(stage.attempts[-1].end_index, {})[after.name] = size
+                self.output_bytes += size
+        if sizes is not None and not sizes:  # last, so that a refilled group keeps its place
+            del self._outputs[key]
+
+    def oldest_outputs(self) -> list[str]:
+        """The runs whose output is oldest, in an order that is the same on every node."""
+        return sorted(next(iter(self._outputs.values()), ()))
+
+    def sort(self) -> None:
+        """Restores the age order after runs were loaded from a snapshot."""
+        for key in sorted(self._outputs):
+            self._outputs.move_to_end(key)
