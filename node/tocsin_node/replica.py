@@ -25,13 +25,15 @@ from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import SCHEMA, Command, schema_needed
 from tocsin_node.core.model import Run, Scope, Stage
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import fanout
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.engine import Engine
+from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.schedule import keep_rules
+from tocsin_node.slicing import TimeSlice
 
 PROPOSE_TIMEOUT_S = 10.0
-RETOLD_AT_ONCE = 1_000  # names that a listener is told of in one step of the event loop
 FREED_AT_ONCE = 10_000  # records
 
 log = logging.getLogger(__name__)
@@ -149,6 +151,7 @@ class Replica:
         self._listeners: list[Listener] = []
         self._derivations: list[Derivation] = []
         self._retold: dict[Listener, asyncio.Task[None]] = {}
+        self._heavy = asyncio.Lock()  # held while a part of a heavy batch is in flight
         self.listener_errors = 0  # how often one raised
         self.failing: dict[str, int] = {}  # those that cannot be helped, and at which entry
 
@@ -289,12 +292,11 @@ class Replica:
                     anew=True,
                 )
             )
-            for jobs in _parts(state.jobs):
+            time_slice = TimeSlice(self.clock)
+            async for jobs in time_slice.parts(list(state.jobs)):
                 listener(Changes(self.state, self.state.index, (), jobs, anew=True))
-                await asyncio.sleep(0)
-            for runs in _parts(state.runs):
+            async for runs in time_slice.parts(list(state.runs)):
                 listener(Changes(self.state, self.state.index, runs, (), anew=True))
-                await asyncio.sleep(0)
         except Exception:
             self.failing[name] = self.state.index
             log.exception(
@@ -360,6 +362,29 @@ class Replica:
         newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)
         if newest > self.state.schema:
             raise Refused(self._not_understood(newest))
+        if fanout.is_heavy(self.state, batch):
+            return await self._propose_in_parts(batch, timeout, reserved)
+        return await self._propose(batch, timeout, reserved)
+
+    async def _propose_in_parts(
+        self, batch: fanout.Batch, timeout: float, reserved: bool
+    ) -> list[Result]:
+        """Keeps heavy parts in separate log entries. The timeout applies to each part."""
+        results: list[Result] = []
+        term = self.state.term
+        for part in fanout.split(self.state, batch):
+            async with self._heavy:
+                if self.state.term != term:
+                    raise OutcomeUnknown("the leader changed during a batch")
+                try:
+                    results += await self._propose(part, timeout, reserved)
+                except RaftError as error:
+                    if results:
+                        raise OutcomeUnknown(f"a batch was applied in part: {error}") from error
+                    raise
+        return results
+
+    async def _propose(self, batch: fanout.Batch, timeout: float, reserved: bool) -> list[Result]:
         answers = await self.engine.propose_many(pack(batch), timeout=timeout, reserved=reserved)
         results: list[Result] = []
         for answer in answers:
@@ -411,13 +436,6 @@ def _let_go(held: list[State]) -> None:
     del state, records, remaining
     while parts:
         parts.pop()
-
-
-def _parts(names: Iterable[str]) -> Iterator[tuple[str, ...]]:
-    """Names as they are now, some at a time."""
-    kept = iter(list(names))
-    while part := tuple(islice(kept, RETOLD_AT_ONCE)):
-        yield part
 
 
 def _name_of(listener: Listener) -> str:

@@ -21,6 +21,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.access import NamespacePolicy, Token
 from tocsin_node.core.model import (
     AttemptOutcome,
+    ByteLimits,
     CalendarSpec,
     JobSpec,
     Overlap,
@@ -129,6 +130,7 @@ OpenSession                        | = | = | = | = | = | = | = | =
 CloseSession                       | = | = | = | = | = | = | = | =
 RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
+SetByteLimits                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
 BeginIncarnation, decided before   | `STALE_PLAN`    | `STALE_PLAN`          | `STALE_PLAN`          | `STALE_PLAN`          | `STALE_PLAN`          | `STALE_PLAN`  | `STALE_PLAN`  | `STALE_PLAN`
@@ -513,6 +515,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "OpenSession": lambda m: c.OpenSession(m.request(), Token("a" * 64, "ann", parent="b")),
     "CloseSession": lambda m: c.CloseSession(m.request(), "a"),
     "RecordAction": lambda m: c.RecordAction(m.request(), "n1"),
+    "SetByteLimits": lambda m: c.SetByteLimits(ByteLimits(2**20, 2**20, 2**20)),
     "UseSchema": lambda m: c.UseSchema(1),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

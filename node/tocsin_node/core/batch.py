@@ -88,6 +88,10 @@ class Successes(Group, frozen=True, tag=3):
     tokens: list[int]
     results: list[bytes]  # one each, or none at all
 
+    def commands(self) -> list[Complete]:
+        rows = zip(self.runs, self.tokens, self.results or [b""] * len(self.runs), strict=True)
+        return [Complete(run, token, _SUCCEEDED, result) for run, token, result in rows]
+
 
 AnyGroup = Commands | Fires | MixedFires | Grants | Successes
 
@@ -153,11 +157,7 @@ def single_commands(payload: bytes) -> list[AnyCommand]:
         elif isinstance(one, Grants):
             found += [Grant(run, one.worker_id, one.instance_id) for run in one.runs]
         elif isinstance(one, Successes):
-            results = one.results or [b""] * len(one.runs)
-            found += [
-                Complete(run, token, _SUCCEEDED, result)
-                for run, token, result in zip(one.runs, one.tokens, results, strict=True)
-            ]
+            found += one.commands()
         else:
             assert not isinstance(one, Commands), "unpack leaves no such group"
             found.append(one)

@@ -18,6 +18,7 @@ from tocsin_node.core.compat import Since, required_schema, trimmed
 from tocsin_node.core.model import (
     SECOND_MS,
     AttemptOutcome,
+    ByteLimits,
     CalendarSpec,
     JobSpec,
     Limits,
@@ -342,6 +343,14 @@ class UseSchema(Command, frozen=True, tag=24):
     level: int
 
 
+class SetByteLimits(Command, frozen=True, tag=80):
+    """Sets the totals for outputs, payloads and checkpoints."""
+
+    schema: ClassVar[int] = 5
+
+    limits: ByteLimits
+
+
 class BeginIncarnation(Command, frozen=True, tag=40):
     """Names what the cluster is from now on, so that what was left over from before is told apart.
 
@@ -608,6 +617,7 @@ AnyCommand = (
     | LeaseUsed
     | RaiseAlert
     | UseSchema
+    | SetByteLimits
     | BeginIncarnation
     | ApplyJobs
     | CreateJobs

@@ -60,6 +60,7 @@ from tocsin_node.core.command import (
     RetryRuns,
     RevokeToken,
     SaveCheckpoint,
+    SetByteLimits,
     SetCalendar,
     SetGate,
     SettleJob,
@@ -83,6 +84,7 @@ from tocsin_node.core.rules import (
     limits,
     occurrences,
     runs,
+    storage,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -116,6 +118,7 @@ def apply_entry(
         else:
             results.append(_HANDLERS[type(command)](state, command))
     runs.retain_all(state)
+    storage.drop_outputs(state)
     state.end_entry()
     return results
 
@@ -201,6 +204,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SaveCheckpoint: runs.save_checkpoint,
     LeaseUsed: runs.lease_used,
     RaiseAlert: alerts.raise_alert,
+    SetByteLimits: storage.set_limits,
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,
     ApplyJobs: jobs.apply_jobs,

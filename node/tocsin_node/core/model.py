@@ -11,9 +11,11 @@ from __future__ import annotations
 import enum
 import functools
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+
+from tocsin_node.core.compat import Since
 
 DEFAULT_NAMESPACE = "default"
 SECOND_MS = 1_000
@@ -361,6 +363,7 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
+    output_dropped: Annotated[bool, Since(5)] = False  # its error message or result was evicted
 
 
 class RefusedReport(Record, frozen=True):
@@ -634,6 +637,14 @@ class Limits(Record, frozen=True):
     request_ids: int = 1_000_000
     request_retention_ms: int = DAY_MS
     fences: int = 100_000
+
+
+class ByteLimits(Record, frozen=True):
+    """Cluster-wide totals in bytes; 0 means unbounded. See rules/storage.py."""
+
+    outputs: int = 0
+    payloads: int = 0
+    checkpoints: int = 0
 
 
 class Request(Record, frozen=True):

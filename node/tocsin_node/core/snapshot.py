@@ -21,6 +21,7 @@ from tocsin_node.core.model import (
     FINAL_STATES,
     AlertState,
     BulkOperation,
+    ByteLimits,
     Calendar,
     CalendarSpec,
     Dropped,
@@ -647,6 +648,10 @@ def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> N
     state.access.put(record)
 
 
+def _load_byte_limits(state: State, limits: ByteLimits) -> None:
+    state.byte_limits = limits
+
+
 def _load_gate(state: State, gate: ScopeLimits) -> None:
     state.put_gate(gate)
 
@@ -698,6 +703,12 @@ _TABLES = (
         AccessEvent,
         lambda state: chain(state.access.admin_events, state.access.other_events),
         lambda state, event: state.access.append(event),
+    ),
+    _Table(
+        "byte_limits",
+        ByteLimits,
+        lambda state: [] if state.byte_limits == ByteLimits() else [state.byte_limits],
+        _load_byte_limits,
     ),
 )
 

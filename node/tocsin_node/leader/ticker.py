@@ -30,12 +30,12 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
+from tocsin_node.slicing import TimeSlice
 
 BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 BACKLOG_MAX = 10_000  # due jobs that are read from the state at a time
 WALK_STEP = 500  # names looked at in one step, while jobs are left alone that stay due
-SLICE_MS = 4  # planning between two turns of the event loop
 CROWDED_MS = 20  # longest sleep when more jobs are due within a second than are looked at
 NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
@@ -171,7 +171,7 @@ class Ticker(LeaderLoop):
         groups: dict[int, tuple[planner.Answer, list[Job]]] = {}  # by the identity of the answer
         steps: list[Step] = []
         count = 0
-        began_ms, now_ms = clock.elapsed_ms(), clock.now_ms()
+        time_slice, now_ms = TimeSlice(clock), clock.now_ms()
         cached = self._may_use_cache()
         while backlog and count < most:
             job = backlog.popleft()
@@ -183,9 +183,9 @@ class Ticker(LeaderLoop):
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:
                 decided = self._decide(job, now_ms)
-                if clock.elapsed_ms() - began_ms >= SLICE_MS:
-                    await asyncio.sleep(0)
-                    began_ms, now_ms = clock.elapsed_ms(), clock.now_ms()
+                if time_slice.expired():
+                    await time_slice.pause()
+                    now_ms = clock.now_ms()
                     cached = self._may_use_cache()
                 if decided is None:
                     continue

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
 from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import alerts, checks, zones
+from tocsin_node.core.rules import alerts, checks, storage, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
 from tocsin_node.core.store.jobs import add_jobs, count_namespaces
 from tocsin_node.core.store.state import State
@@ -45,6 +45,9 @@ def create_all(state: State, command: CreateJobs) -> bool:
     templates = list(map(state.interner.decoded, command.definitions))
     if not _has_room(state, names) or _need_checks(state, templates):
         return False
+    payloads = _each(command.payloads, count)
+    if storage.payload_refusal(state, sum(map(len, payloads))) is not None:
+        return False
     index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
     next_times = [state.interner.time(each) for each in command.next_times_ms]
     watches = [alerts.begun(each, now_ms=now_ms) for each in templates]
@@ -60,7 +63,7 @@ def create_all(state: State, command: CreateJobs) -> bool:
             planned,
             _due_times(planned, command.delays_ms),
             *map(repeat, (False, "", False, 0)),  # paused, pause_note, deleted, run_count
-            _each(command.payloads, count),
+            payloads,
             [watches[number] for number in numbers],
         )
     )

@@ -45,6 +45,7 @@ from tocsin_node.core.rules import (
     notifications,
     occurrences,
     runs,
+    storage,
     zones,
 )
 from tocsin_node.core.store.history import begin_ledger, end_version
@@ -117,7 +118,9 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
         return refused
     if (refused := calendars.refusal(state, command.spec)) is not None:
         return refused
-    return zones.refusal(state, command.spec)
+    return zones.refusal(state, command.spec) or storage.payload_refusal(
+        state, len(command.spec.payload)
+    )
 
 
 def _first_decided_ms(command: CreateJob) -> int:
@@ -143,6 +146,9 @@ def update_job(state: State, command: UpdateJob) -> Result:
     if (refused := calendars.refusal(state, command.spec)) is not None:
         return refused
     if (refused := zones.refusal(state, command.spec)) is not None:
+        return refused
+    added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
+    if (refused := storage.payload_refusal(state, added_bytes)) is not None:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
     switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
@@ -367,7 +373,7 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
             Reason.QUOTA_EXCEEDED,
             f"the limit of {state.limits.pending_runs} pending runs is reached",
         )
-    return None
+    return storage.payload_refusal(state, len(command.payload)) if command.payload else None
 
 
 def cancel_deleted(state: State, command: CancelDeleted) -> Result:

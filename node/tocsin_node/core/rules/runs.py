@@ -39,7 +39,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications
+from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications, storage
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
@@ -266,6 +266,8 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
         return Rejected(
             Reason.QUOTA_EXCEEDED, f"the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
         )
+    if refused := storage.checkpoint_refusal(state, len(command.data) - len(run.checkpoint)):
+        return refused
     run = changed(run, checkpoint=command.data, revision=state.index)
     put_run(state, run)
     return Applied(run)

@@ -16,6 +16,7 @@ from typing import TypeVar
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
     BulkOperation,
+    ByteLimits,
     Calendar,
     CalendarSpec,
     Dropped,
@@ -100,6 +101,7 @@ class State:
         "alone_index",
         "base",
         "beginnings",
+        "byte_limits",
         "calendar_jobs",
         "calendar_uses",
         "calendar_versions",
@@ -174,6 +176,7 @@ class State:
         self.base: TimeBase | None = None  # of cluster time
         self.tzdata = ""  # release of the time zone database that the cluster plans with
         self.limits = Limits()
+        self.byte_limits = ByteLimits()
         self.jobs: dict[str, Job] = keep_hashes({})
         self.runs: dict[str, Run] = keep_hashes({})  # in order of creation
         # By job name and version: past ones that something refers to. A present one is the job's.

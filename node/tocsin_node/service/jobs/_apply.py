@@ -31,6 +31,7 @@ from tocsin_node.service import status
 from tocsin_node.service.base import all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
+from tocsin_node.slicing import TimeSlice
 
 JOBS_MAX = 1_000  # of one call
 PART_JOBS = 250  # of one command: applying it is one step of the event loop
@@ -161,6 +162,7 @@ class Applying:
     def __init__(self, replica: Replica, request: RequestKey, *, timeout_s: float):
         self._replica = replica
         self._request = request
+        self._slice = TimeSlice(replica.clock)
         self._timeout_s = timeout_s
 
     async def apply(
@@ -220,12 +222,13 @@ class Applying:
         self, key: RequestKey, part: _Part, create: Create, decide: Decide
     ) -> tuple[Batch, dict[int, RequestError]]:
         """The command for a part, and what refused some of its jobs, by place."""
+        await self._slice.pause_if_expired()
         created = create(key, [one for _, one in part])
         if created is not None:
             return created, {}
         items: list[Item | str] = []
         refused: dict[int, RequestError] = {}
-        for number, (place, one) in enumerate(part):
+        for place, one in part:
             try:
                 try:
                     item = decide(one)
@@ -236,8 +239,7 @@ class Applying:
             except RequestError as refusal:
                 refused[place] = refusal
                 items.append(refusal.reason)
-            if number % LOOK_EVERY == LOOK_EVERY - 1:
-                await asyncio.sleep(0)
+            await self._slice.pause_if_expired()
         return commands.ApplyJobs(key, tuple(items)), refused
 
     async def _store(

@@ -1,0 +1,67 @@
+"""Splits batches whose runs start many other runs when they end.
+
+The size of a log entry bounds the work of applying it, except for the runs of dependants and
+subscriptions, which are created in the entry that ends a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from tocsin_node.core.batch import Group, Successes, size
+from tocsin_node.core.command import Command, Complete, Expire, Lapse, Release
+from tocsin_node.core.model import AttemptOutcome, namespace_of
+from tocsin_node.core.store.state import State
+
+PART_RUNS = 1_000  # created by one part, unless a single command creates more
+FREE_RUNS = 4  # that any batch may create, plus one for each of its commands
+_ENDINGS = (Complete, Expire, Lapse, Release)
+
+Batch = Sequence[Command | Group]
+
+
+def is_heavy(state: State, batch: Batch) -> bool:
+    """Whether a batch may create more runs than its size accounts for."""
+    if not (state.dependants or state.subscriptions):
+        return False
+    return sum(_created(state, one) for one in batch) > FREE_RUNS + sum(map(size, batch))
+
+
+def split(state: State, batch: Batch) -> Iterator[Batch]:
+    """The same commands in the same order, in parts of bounded work."""
+    part: list[Command | Group] = []
+    total = 0
+    for one in _singles(batch):
+        count = _created(state, one)
+        if part and total + count > PART_RUNS:
+            yield part
+            part, total = [], 0
+        part.append(one)
+        total += count
+    yield part
+
+
+def _singles(batch: Batch) -> Iterator[Command | Group]:
+    for one in batch:
+        if isinstance(one, Successes):
+            yield from one.commands()
+        else:
+            yield one
+
+
+def _created(state: State, one: Command | Group) -> int:
+    """An estimate of the runs that a command or group creates by ending attempts."""
+    if isinstance(one, Successes):
+        return sum(_followers(state, run, succeeded=True) for run in one.runs)
+    if isinstance(one, _ENDINGS):
+        succeeded = isinstance(one, Complete) and one.outcome is AttemptOutcome.SUCCEEDED
+        return _followers(state, one.run, succeeded=succeeded)
+    return 0
+
+
+def _followers(state: State, run: str, *, succeeded: bool) -> int:
+    job = run.rpartition("/")[0]
+    count = len(state.dependants.get(job, ()))
+    if not succeeded or job in state.failing or job in state.alerts.raised:
+        count += sum(len(state.subscriptions.get(key, ())) for key in (job, namespace_of(job)))
+    return count
