@@ -57,7 +57,7 @@ class CountedName(str):
 async def counted(node: Node) -> AsyncIterator[Looks]:
     """The waiting runs of a node that does not lead, with names that count."""
     looks = Looks()
-    names = [CountedName(name) for name in node.state.waiting.names()]
+    names = [CountedName(name) for name in list(node.state.waiting)]
     for name in names:
         name.looks = looks
 

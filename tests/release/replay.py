@@ -13,8 +13,7 @@ import msgspec
 from tocsin_node.core.model import Job, Run
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.core.snapshot import snapshot
-from tocsin_node.core.store.state import State
-from tocsin_node.replica import apply_payloads
+from tocsin_node.replica import State, apply_payloads
 
 
 def describe(value):

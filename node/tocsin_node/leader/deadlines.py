@@ -43,7 +43,7 @@ class Deadlines(LeaderLoop):
         """Begins with the runs that wait in the state."""
         self._due.clear()
         self._ending.clear()
-        self._inherited = iter(self._replica.state.waiting.names())
+        self._inherited = iter(list(self._replica.state.waiting))
 
     async def _clean_up(self) -> None:
         self._inherited = None

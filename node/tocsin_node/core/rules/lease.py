@@ -69,8 +69,11 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
 
 def excluded_by(state: State, run: Run) -> str | None:
     """An active run of the job that this one waits for, if either does not allow overlap."""
-    index = state.excluding if may_overlap(state, run) else state.active
-    return next((name for name in index.get(run.job, ()) if name != run.name), None)
+    own = state.run_indexes[run.job]
+    if not own.active:
+        return None
+    others = own.excluding if may_overlap(state, run) else own.active
+    return next((name for name in others if name != run.name), None)
 
 
 def deadline_ms(state: State, run: Run) -> int | None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from tocsin_node.core.model import (
     Cause,
     Job,
@@ -12,7 +10,6 @@ from tocsin_node.core.model import (
     RunState,
     Scope,
     ScopeKind,
-    namespace_of,
 )
 from tocsin_node.core.store.counters import key_name, key_scope
 from tocsin_node.core.store.history import leave_version
@@ -163,7 +160,7 @@ def unindex_run(state: State, own: RunIndex, run: Run) -> None:
 def new_index(state: State, job: Job) -> RunIndex:
     """Creates a job's run index, which lasts until the job is removed."""
     name = job.name
-    namespace = sys.intern(namespace_of(name))
+    namespace = state.namespace_leases[name.partition("/")[0]].scope[1]  # shares the string
     own = state.run_indexes[name] = RunIndex(name, namespace, job.template.max_concurrent_runs)
     return own
 

@@ -89,7 +89,7 @@ class Dispatcher(LeaderLoop):
     def _on_start(self) -> None:
         self.begun_ms = self._replica.clock.elapsed_ms()
         state = self._replica.state
-        self._inherited = itertools.chain(list(state.leases), state.waiting.names())
+        self._inherited = itertools.chain(list(state.leases), list(state.waiting))
 
     def _on_stop(self) -> None:
         self._placement, self._inherited = Placement(self._replica), None
