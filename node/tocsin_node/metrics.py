@@ -25,7 +25,7 @@ from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunState, Stage
+from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
 from tocsin_node.metrics_http import MetricsServer, Protection
 from tocsin_node.replica import Changes, Replica
@@ -211,7 +211,9 @@ class Metrics:
             queue = self._label(state.queue_of(runs[0]))
             self._count(runs[0].origin, runs[0].stage, queue, index, len(runs))
 
-    def _count(self, origin: Origin, stage: Stage, queue: str, index: int, count: int) -> None:
+    def _count(
+        self, origin: Origin, stage: RunProgress, queue: str, index: int, count: int
+    ) -> None:
         """What one entry did to runs that it left alike."""
         if origin.create_index == index and origin.cause in (Cause.SCHEDULE, Cause.MISFIRE):
             delay_s = _seconds(origin.due_time_ms, origin.create_time_ms)

@@ -23,7 +23,7 @@ from tocsin_node.config import Config
 from tocsin_node.core import machine
 from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import SCHEMA, Command, schema_needed
-from tocsin_node.core.model import Run, Scope, Stage
+from tocsin_node.core.model import Run, RunProgress, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import fanout
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
@@ -39,7 +39,7 @@ FREED_AT_ONCE = 10_000  # records
 log = logging.getLogger(__name__)
 
 _K = TypeVar("_K", bound=Hashable)
-_stage_of: Callable[[Run], Stage] = attrgetter("stage")
+_stage_of: Callable[[Run], RunProgress] = attrgetter("stage")
 
 
 class Refused(Exception):
@@ -91,7 +91,7 @@ class Changes:
         return self._sorted_runs[0]
 
     @cached_property
-    def leased(self) -> list[tuple[Stage, list[str]]]:
+    def leased(self) -> list[tuple[RunProgress, list[str]]]:
         """Runs that are held. Those that were granted together are at one stage, named once."""
         return self._sorted_runs[1]
 
@@ -101,9 +101,9 @@ class Changes:
         return self._sorted_runs[2]
 
     @cached_property
-    def _sorted_runs(self) -> tuple[list[Run], list[tuple[Stage, list[str]]], list[str]]:
+    def _sorted_runs(self) -> tuple[list[Run], list[tuple[RunProgress, list[str]]], list[str]]:
         waiting: list[Run] = []
-        leased: list[tuple[Stage, list[str]]] = []
+        leased: list[tuple[RunProgress, list[str]]] = []
         over: list[str] = []
         found = list(filter(None, self.left_runs))
         if len(found) < len(self.runs):

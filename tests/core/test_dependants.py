@@ -6,7 +6,16 @@ import pytest
 
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, Stage
+from tocsin_node.core.model import (
+    After,
+    Cause,
+    Condition,
+    JobSpec,
+    Origin,
+    Run,
+    RunProgress,
+    RunState,
+)
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import dependants
 from tocsin_node.core.snapshot import restore, snapshot
@@ -101,7 +110,7 @@ def test_long_names_of_long_chains_stay_bounded_and_distinct(m: Machine) -> None
     names = [run.name]
     for _ in range(20):
         origin = Origin(Cause.AFTER, None, 0, 0, 0, upstream=run.name)
-        run = Run(dependants.run_name(B, run), B, 12345, 1, origin, Stage(0), run.template)
+        run = Run(dependants.run_name(B, run), B, 12345, 1, origin, RunProgress(0), run.template)
         names.append(run.name)
     assert len(set(names)) == len(names)
     longest = dependants.LAST_PART_CHARS_MAX + len("after-.") + 20

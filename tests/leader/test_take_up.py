@@ -57,9 +57,13 @@ class CountedName(str):
 async def counted(node: Node) -> AsyncIterator[Looks]:
     """The waiting runs of a node that does not lead, with names that count."""
     looks = Looks()
-    names = [CountedName(name) for name in list(node.state.waiting)]
+    names = [CountedName(name) for name in node.state.waiting]
     for name in names:
         name.looks = looks
+
+    class Waiting(dict):
+        def __iter__(self):
+            return iter(names)
 
     async def turns() -> None:
         while True:
@@ -69,7 +73,7 @@ async def counted(node: Node) -> AsyncIterator[Looks]:
     watcher = asyncio.ensure_future(turns())
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(type(node.state.waiting), "names", lambda _: names)
+            patch.setattr(node.state, "waiting", Waiting(node.state.waiting))
             yield looks
         looks.turn()
     finally:

@@ -20,7 +20,7 @@ def attempts(monkeypatch, expects_errors):
         times.append(now_ms)
         raise ValueError("bad rules")
 
-    monkeypatch.setattr(planner, "known", lambda jobs, now_ms: None)
+    monkeypatch.setattr(planner, "known", lambda job, now_ms: None)
     monkeypatch.setattr(planner, "due", due)
     return times
 

@@ -290,7 +290,7 @@ def test_random_backfills_leave_a_clean_audit() -> None:
                     m.state = restore(snapshot(m.state))
                 going_on = step(m, change.id)
                 for name in rules.unfinished(m.state, NAME):
-                    if m.state.books[NAME].active:
+                    if m.state.run_indexes[NAME].active:
                         break
                     ran[name] = ran.get(name, 0) + 1
                     m.succeed(name, m.grant(name))

@@ -1,10 +1,9 @@
-"""Replays logs and prints, for each entry, digests of its results and of the snapshot.
+"""Replays logs and prints, for each entry, its results and a digest of the snapshot.
 
 Runs under both the released and the current code: `python replay.py LOGS`.
 """
 
 import hashlib
-import re
 import sys
 from pathlib import Path
 
@@ -24,11 +23,13 @@ def describe(value):
             return value.repeated, describe(value.value)
         case Rejected():
             # Which of several active runs is named has always depended on the node's snapshots.
-            return value.reason, re.sub(r"waits for \S+ to end", "overlaps", value.message)
+            return value.reason, {**value.detail, "run": "run" in value.detail}
         case Run():
             return value.name, value.state, value.last_token, value.ready_time_ms, value.result
         case Job():
             return value.name, value.version, value.mark_time_ms, value.due_time_ms
+        case msgspec.Struct():
+            return msgspec.structs.astuple(value)
     return value
 
 
@@ -36,9 +37,9 @@ def digests(logs):
     for number, log in enumerate(logs):
         state = State()
         for index, stamp_ms, payloads in log:
-            results = repr(describe(apply_payloads(state, index, stamp_ms, payloads))).encode()
-            both = [hashlib.sha256(data).hexdigest()[:12] for data in (results, snapshot(state))]
-            yield f"log {number} entry {index}: {both}"
+            results = describe(apply_payloads(state, index, stamp_ms, payloads))
+            yield f"log {number} entry {index}: {hashlib.sha256(snapshot(state)).hexdigest()}"
+            yield from (repr(result) for each in results for result in each)
 
 
 if __name__ == "__main__":

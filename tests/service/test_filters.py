@@ -13,8 +13,8 @@ from tocsin_node.core.model import (
     JobSpec,
     Origin,
     Run,
+    RunProgress,
     RunState,
-    Stage,
     changed,
 )
 from tocsin_node.core.store.jobs import put_job
@@ -42,7 +42,7 @@ RUN = Run(
         create_index=9,
     ),
     template=SPEC,
-    stage=Stage(revision=9, state=RunState.FAILED, end_time_ms=NOON_MS + 60_000),
+    stage=RunProgress(revision=9, state=RunState.FAILED, end_time_ms=NOON_MS + 60_000),
 )
 JOB = Job("prod/ny", SPEC, 7, 7, 0, 0, 0, 0, 0)
 

@@ -35,7 +35,7 @@ async def test_the_alert_shows_everywhere_and_clears(tmp_path, monkeypatch):
         await create(stubs, "healthy")
         await create(stubs, schedules=[{"every": {"seconds": 1}}])
         with monkeypatch.context() as patch:
-            patch.setattr(planner, "known", lambda jobs, now_ms: [])
+            patch.setattr(planner, "known", lambda job, now_ms: None)
             patch.setattr(planner, "due", broken)
             patch.setattr(planner, "nominal_times", broken)
             await until(lambda: state.alerts.unplannable)

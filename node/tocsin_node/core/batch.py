@@ -191,7 +191,8 @@ def _pieces(
 def _size_bytes(command: Command) -> int:
     """About what a command takes in a pack; exact where it may be large."""
     if isinstance(command, Complete):
-        return 40 + len(command.run) + len(command.result) + len(command.error_message)
+        output = len(command.result) + len(command.error_message) + len(command.details)
+        return 40 + len(command.run) + output
     if isinstance(command, Grant):
         return 10 + len(command.run)
     if isinstance(command, Fire) and len(command.decisions) <= 1:
@@ -247,6 +248,7 @@ def _is_plain(report: Complete) -> bool:
         report.outcome is _SUCCEEDED
         and not report.error_kind
         and not report.error_message
+        and not report.details
         and report.retryable
         and not report.retry_after_ms
     )

@@ -216,6 +216,7 @@ class Complete(Command, frozen=True, tag=11):
     error_message: str = ""
     retryable: bool = True
     retry_after_ms: int = 0
+    details: Annotated[bytes, Since(5)] = b""  # stored with the attempt
 
 
 class Release(Command, frozen=True, tag=12):

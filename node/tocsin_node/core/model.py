@@ -363,7 +363,8 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
-    output_dropped: Annotated[bool, Since(5)] = False  # its error message or result was evicted
+    output_dropped: Annotated[bool, Since(5)] = False  # see rules/storage.py
+    details: Annotated[bytes, Since(5)] = b""  # opaque, such as a process's output and exit code
 
 
 class RefusedReport(Record, frozen=True):
@@ -390,7 +391,7 @@ class Origin(Record, frozen=True):
     event: Event | None = None  # what it tells of, as a run of a subscription
 
 
-class Stage(Record, frozen=True):
+class RunProgress(Record, frozen=True):
     """How far a run is; one object for the runs that one entry brings there alike."""
 
     revision: int  # log index of the last change
@@ -419,7 +420,7 @@ class Run(Record, frozen=True):
     uid: int  # of the job
     version: int  # of the job's definition that it executes
     origin: Origin
-    stage: Stage
+    stage: RunProgress
     template: JobSpec  # that version, without its payload; not in snapshots
     result: bytes = b""
 
@@ -678,12 +679,12 @@ def idempotency_key(run: Run) -> str:
     return f"{run.name}#{run.uid}"
 
 
-def first_stage(origin: Origin) -> Stage:
+def first_stage(origin: Origin) -> RunProgress:
     """Where a new run waits until it is due."""
-    return Stage(origin.create_index, ready_time_ms=origin.due_time_ms)
+    return RunProgress(origin.create_index, ready_time_ms=origin.due_time_ms)
 
 
-def new_run(job: Job, name: str, origin: Origin, stage: Stage | None = None) -> Run:
+def new_run(job: Job, name: str, origin: Origin, stage: RunProgress | None = None) -> Run:
     """A run by the present definition of a job.
 
     Args:

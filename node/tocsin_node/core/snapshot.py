@@ -35,9 +35,9 @@ from tocsin_node.core.model import (
     Request,
     Restored,
     Run,
+    RunProgress,
     ScopeLimits,
     Span,
-    Stage,
     Term,
     TimeBase,
 )
@@ -257,7 +257,7 @@ class _Runs(Record, frozen=True):
     version: list[int]
     origins: list[Origin]
     origin: list[int]  # by its place among them
-    stages: list[Stage]
+    stages: list[RunProgress]
     stage: list[int]
     result: list[bytes]
 

@@ -18,8 +18,8 @@ from tocsin_node.core.model import (
     Overlap,
     RefusedReport,
     Run,
+    RunProgress,
     RunState,
-    Stage,
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
@@ -102,7 +102,7 @@ def may_overlap(state: State, run: Run) -> bool:
     return run.template.overlap is Overlap.ALLOW
 
 
-def granted(stage: Stage, lease: Lease, *, index: int) -> Stage:
+def granted(stage: RunProgress, lease: Lease, *, index: int) -> RunProgress:
     """Where runs are that were at a stage, and that a worker holds under a new token."""
     return replace(
         stage,
@@ -123,6 +123,7 @@ def end_attempt(
     index: int,
     error_kind: str = "",
     error_message: str = "",
+    details: bytes = b"",
 ) -> Run:
     """The run without its lease, the attempt written down; the caller sets what follows."""
     assert run.lease is not None, "only a live lease can end"
@@ -136,11 +137,12 @@ def end_attempt(
         error_kind,
         error_message,
         index,
+        details=details,
     )
     return changed(run, lease=None, attempts=_with(run.attempts, attempt), revision=index)
 
 
-def succeeded(stage: Stage, *, now_ms: int, index: int) -> Stage:
+def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) -> RunProgress:
     """Where runs are that were at a stage, and whose attempts ended well."""
     lease = stage.lease
     assert lease is not None, "only a live lease can end"
@@ -154,6 +156,7 @@ def succeeded(stage: Stage, *, now_ms: int, index: int) -> Stage:
         "",
         "",
         index,
+        details=details,
     )
     return replace(
         stage,

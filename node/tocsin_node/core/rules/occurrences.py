@@ -22,7 +22,7 @@ from tocsin_node.core.model import (
     Outcome,
     Overlap,
     Run,
-    Stage,
+    RunProgress,
     changed,
     first_stage,
     utc_name,
@@ -50,7 +50,7 @@ class _Prepared(msgspec.Struct, gc=False):
     passed: Decision | None  # its missed or skipped times, if any
     decision: Decision  # the rest
     suffix: str = ""  # of run names
-    begins: tuple[Origin, Stage] | None = None  # None without an occurrence
+    begins: tuple[Origin, RunProgress] | None = None  # None without an occurrence
 
 
 def fire(state: State, command: Fire) -> Result:
@@ -259,7 +259,7 @@ def _executed_alike(made: JobSpec, present: JobSpec) -> bool:
     )
 
 
-def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, Stage]:
+def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, RunProgress]:
     """What runs begin with that an entry makes by a decision: the same objects for all of them."""
     known = state.beginnings.get(decision)
     if known is None:

@@ -34,8 +34,8 @@ from tocsin_node.core.model import (
     Overlap,
     Request,
     Run,
+    RunProgress,
     RunState,
-    Stage,
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -64,7 +64,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
     """Grants runs in order; each is checked against the grants before it."""
     index, now_ms = state.index, state.time_ms
     results: list[Result] = []
-    first_attempts: dict[tuple[int, int] | None, Stage] = {}
+    first_attempts: dict[tuple[int, int] | None, RunProgress] = {}
     for name in group.runs:
         run = state.runs.get(name)
         if run is None:
@@ -108,7 +108,8 @@ def grant_all(state: State, group: Grants) -> list[Result]:
 
 def complete(state: State, command: Complete) -> Result:
     if command.outcome is _SUCCEEDED:
-        return succeed_all(state, Successes([command.run], [command.token], [command.result]))[0]
+        report = Successes([command.run], [command.token], [command.result])
+        return succeed_all(state, report, command.details)[0]
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
@@ -121,6 +122,7 @@ def complete(state: State, command: Complete) -> Result:
         index=state.index,
         error_kind=command.error_kind,
         error_message=command.error_message,
+        details=command.details,
     )
     ended = leases.after_failure(
         state,
@@ -133,10 +135,12 @@ def complete(state: State, command: Complete) -> Result:
     return Applied(ended)
 
 
-def succeed_all(state: State, group: Successes) -> list[Result]:
+def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
     """Records successes in order. Runs that shared their progress record still do."""
     results: list[Result] = []
-    shared: dict[int, tuple[Stage, Stage]] = {}  # keeps the old record, so its id is not reused
+    shared: dict[
+        int, tuple[RunProgress, RunProgress]
+    ] = {}  # keeps the old record, so its id is not reused
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
         run = state.runs.get(name)
@@ -149,10 +153,12 @@ def succeed_all(state: State, group: Successes) -> list[Result]:
             continue
         known = shared.get(id(before))
         if known is None:
-            after = leases.succeeded(before, now_ms=state.time_ms, index=state.index)
+            after = leases.succeeded(
+                before, now_ms=state.time_ms, index=state.index, details=details
+            )
             known = shared[id(before)] = after, before
         ended = replace(run, stage=known[0], result=output)
-        if output or before.attempts or before.checkpoint:
+        if output or details or before.attempts or before.checkpoint:
             state.usage.change_run(run, ended)
         own = state.run_indexes[run.job]
         move_run(state, own, run, ended)

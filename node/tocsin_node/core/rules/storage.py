@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tocsin_node.core.command import SetByteLimits
-from tocsin_node.core.model import Attempt, AttemptOutcome, Stage
+from tocsin_node.core.model import Attempt, AttemptOutcome, RunProgress
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
@@ -46,7 +46,7 @@ def drop_outputs(state: State) -> None:
     A run keeps its revision, so watches do not report it again.
     """
     left = OUTPUTS_DROPPED_MAX + len(state.changed_runs)
-    shared: dict[tuple[Stage, bool], Stage] = {}
+    shared: dict[tuple[RunProgress, bool], RunProgress] = {}
     while left and has_excess_output(state):
         for name in state.usage.oldest_outputs()[:left]:
             if not has_excess_output(state):
@@ -64,6 +64,7 @@ def drop_outputs(state: State) -> None:
 
 
 def _without_output(attempt: Attempt, had_result: bool) -> Attempt:
-    if attempt.error_message or (had_result and attempt.outcome is AttemptOutcome.SUCCEEDED):
-        return replace(attempt, error_message="", output_dropped=True)
+    gave_result = had_result and attempt.outcome is AttemptOutcome.SUCCEEDED
+    if gave_result or attempt.error_message or attempt.details:
+        return replace(attempt, error_message="", details=b"", output_dropped=True)
     return attempt

@@ -27,10 +27,10 @@ from tocsin_node.core.model import (
     Origin,
     Restored,
     Run,
+    RunProgress,
     Scope,
     ScopeKind,
     ScopeLimits,
-    Stage,
     Term,
     TimeBase,
     ZoneRules,
@@ -195,7 +195,7 @@ class State:
         self.failing: dict[str, int] = {}  # watched jobs, by the index of their first dead letter
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
         # What runs began with that this entry made: by a decision, or by the payload of a trigger.
-        self.beginnings: dict[Decision | bytes | None, tuple[Origin, Stage]] = {}
+        self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
         self.entry_events = 0  # runs of subscriptions that this entry has made
         self.captures = 0
         self.loaded_templates: list[JobSpec] = []  # while a snapshot is read

@@ -8,7 +8,7 @@ from tocsin_node.core.model import Run
 
 
 class Usage:
-    """Byte totals, and the runs that have output: a result or error messages."""
+    """Byte totals, and the runs that have output: a result, error messages or details."""
 
     __slots__ = ("_outputs", "checkpoint_bytes", "output_bytes", "payload_bytes")
 
@@ -34,8 +34,8 @@ class Usage:
             self.checkpoint_bytes += len(stage.checkpoint)
             size = len(after.result)
             for attempt in stage.attempts:
-                if attempt.error_message:
-                    size += len(attempt.error_message.encode())
+                if attempt.error_message or attempt.details:
+                    size += len(attempt.error_message.encode()) + len(attempt.details)
             if size:
                 self._outputs.setdefault(stage.attempts[-1].end_index, {})[after.name] = size
                 self.output_bytes += size

@@ -17,8 +17,8 @@ from tocsin_node.core.command import Command, Release, TriggerJob
 from tocsin_node.core.model import (
     FINAL_STATES,
     Run,
+    RunProgress,
     RunState,
-    Stage,
     utc_name,
 )
 from tocsin_node.core.result import Reason, Rejected, Result
@@ -114,7 +114,7 @@ class Dispatcher(LeaderLoop):
         if changes.waiting or placement.has_work():
             self._wake.set()
 
-    def _on_leased(self, stage: Stage, names: Sequence[str]) -> None:
+    def _on_leased(self, stage: RunProgress, names: Sequence[str]) -> None:
         assert stage.lease is not None, f"{names[0]} is leased without a lease"
         instance_id = stage.lease.instance_id
         self.holders.add(instance_id, names, self._placement.specs_of(names))

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from tocsin.v1 import worker_pb2
-from tocsin_node.core.model import JobSpec, Origin, Stage
+from tocsin_node.core.model import JobSpec, Origin, RunProgress
 from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.service import _convert
 
@@ -80,7 +80,7 @@ def _groups(runs: Sequence[Assigned]) -> Iterable[_Group]:
     return groups.values()
 
 
-def _said_of(origin: Origin, stage: Stage) -> tuple[object, ...]:
+def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
     lease = stage.lease
     assert lease is not None, "what is assigned has a lease"
     return (
@@ -98,7 +98,7 @@ def _said_of(origin: Origin, stage: Stage) -> tuple[object, ...]:
     )
 
 
-def _common(spec: JobSpec, origin: Origin, stage: Stage) -> worker_pb2.Assignments.Item:
+def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Assignments.Item:
     lease = stage.lease
     assert lease is not None, "what is assigned has a lease"
     common = worker_pb2.Assignments.Item(
