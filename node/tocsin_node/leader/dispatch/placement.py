@@ -370,6 +370,8 @@ class Placement:
         spec = job.template
         if spec.concurrency_key or spec.max_concurrent_runs or spec.start_deadline_ms is not None:
             return False
+        if self._replica.state.access.withholds(spec.queue, job.name):
+            return False
         return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
 
     def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:

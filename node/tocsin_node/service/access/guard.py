@@ -191,8 +191,13 @@ class Guard:
         return recent or self._note_touch()
 
     def _note_touch(self) -> bool:
-        leadership = self._leadership
-        in_touch = leadership.leader_id is not None and self._replica.state.term == leadership.term
+        leadership, state = self._leadership, self._replica.state
+        in_touch = (
+            leadership.leader_id is not None
+            and state.term >= leadership.term
+            # After a restore, tokens are suspended only when the new incarnation begins.
+            and self._replica.engine.cluster_incarnation in ("", state.incarnation)
+        )
         if in_touch:
             self._touch_ms = self._replica.clock.elapsed_ms()
         return in_touch

@@ -14,9 +14,11 @@ from tocsin_node.service.access.caller import Caller, Role
 def bearer_hash(authorization: str) -> str:
     """The SHA-256 of the token in an Authorization header, or "" if it has none."""
     scheme, _, token = authorization.partition(" ")
-    if scheme.lower() != "bearer" or not token.strip():
+    if scheme.lower() != "bearer" or not (
+        token.strip() and token.isascii() and token.isprintable()
+    ):
         return ""
-    return hashlib.sha256(token.strip().encode(errors="replace")).hexdigest()
+    return hashlib.sha256(token.strip().encode()).hexdigest()
 
 
 class Verifier:

@@ -1,0 +1,108 @@
+"""Follows the access control page on a real secured node, then restores a backup."""
+
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT
+from tests.support.cluster import PATIENCE_S, running
+
+
+class Shell:
+    def __init__(self, scratch):
+        self.scratch, self.folder = scratch, scratch.folder
+        self.transcript, self.background = "", []
+        self.env = scratch.client_environment()
+        self.env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{self.env['PATH']}"
+
+    def __call__(self, line, code=0):
+        options = {"cwd": self.folder, "env": self.env, "text": True}
+        if line.endswith("&"):
+            self.background.append(
+                subprocess.Popen(shlex.split(line[:-1]), stderr=subprocess.PIPE, **options)
+            )
+            return ""
+        done = subprocess.run(
+            ["/bin/sh", "-c", line], capture_output=True, timeout=PATIENCE_S, check=False, **options
+        )
+        self.transcript += f"$ {line}\n{done.stdout}{done.stderr}"
+        assert done.returncode == code, self.transcript
+        return done.stderr if code else done.stdout
+
+
+@pytest.fixture
+def sh(tmp_path):
+    with running(tmp_path, 1, secured=True) as cluster:
+        shell = Shell(cluster.scratch)
+        try:
+            shell("tocsin job list --timeout 50s")
+            yield shell
+        finally:
+            print(shell.transcript)
+            for process in shell.background:
+                process.kill()
+                process.communicate()
+
+
+def test_the_access_page(sh):
+    page = (ROOT / "docs/operations/access.md").read_text()
+    for language, text in re.findall(r"(?s)```(\w+)\n(.*?)```", page):
+        if language == "yaml":
+            (sh.folder / "access.yaml").write_text(text)
+        else:
+            for line in text.splitlines():
+                sh(line)
+    assert "revoked" in sh("tocsin whoami --credentials ann.cred", 6)
+    assert "viewer:search" in sh("tocsin job get search/a --credentials billing-editor.cred", 6)
+    assert json.loads(sh("tocsin access apply -f current.yaml --prune -o json")) == {"changes": []}
+    me = json.loads(sh("tocsin whoami -o json --credentials billing-editor.cred"))
+    assert me["namespaces"][0]["queues"] == ["billing", "reports"]
+
+    (worker,) = sh.background
+    seen = "".join(
+        Path(f"/proc/{each.pid}/{part}").read_text()
+        for each in (worker, *sh.scratch.processes.values())
+        for part in ("cmdline", "environ")
+    )
+    sh("tocsin token revoke $(tocsin token list billing-worker -o name)")
+    seen += worker.communicate(timeout=PATIENCE_S)[1] + sh.transcript + sh.scratch.tail("n1")
+    assert worker.returncode == 6
+    files = list(sh.folder.glob("*.cred"))
+    assert len(files) == 4
+    for path in files:
+        assert path.stat().st_mode & 0o777 == 0o600
+        assert json.loads(path.read_text())["token"] not in seen
+
+
+def test_read_commands_work_for_a_viewer_and_hide_payloads(sh):
+    sh("tocsin token create ann --role viewer:default")
+    sh("tocsin job create a --command 'echo private' && tocsin job trigger a")
+    sh("tocsin notification create n --exec 'echo private'")
+    for command in ("job get a", "job list", "notification list", "queue list", "cluster status"):
+        assert "private" not in sh(f"tocsin {command} --credentials ann.cred")
+
+
+def test_failed_onboarding_changes_nothing(sh):
+    (sh.folder / "red-worker.cred").write_text("mine")
+    sh("tocsin access onboard red", 2)
+    assert "editor:NAMESPACE" in sh("tocsin token create red-editor --role editor", 2)
+    assert [each.read_text() for each in sh.folder.glob("red-*")] == ["mine"]
+    assert json.loads(sh("tocsin token list -o json")) == []
+
+
+def test_a_restore_suspends_tokens_until_they_are_applied_again(sh):
+    sh("tocsin access onboard red && tocsin cluster backup saved")
+    sh("tocsin token revoke $(tocsin token list red-worker -o name)")
+    sh("tocsin access export > current.yaml")
+    sh.scratch.kill("n1")
+    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml")
+    sh.scratch.start_node("n1")
+    assert "suspended" in sh("tocsin whoami --credentials red-editor.cred --timeout 50s", 6)
+    sh("tocsin access apply -f current.yaml && tocsin whoami --credentials red-editor.cred")
+    sh("tocsin whoami --credentials red-worker.cred", 6)

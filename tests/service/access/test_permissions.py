@@ -1,0 +1,109 @@
+"""Calls every method in the proto descriptors with every kind of credential."""
+
+from datetime import UTC, datetime, timedelta
+
+import grpc
+
+from tests.support.access import RPCS
+from tocsin._transport.credentials import new_token
+from tocsin_node.service.access import guard
+
+ROLES = ("viewer:red", "operator:red", "editor:red", "worker:red", "monitor", "backup", "")
+
+# The roles besides admin that may call each method. Deliberately separate from the method table.
+ALLOWED = {
+    method: roles
+    for roles, methods in {
+        ROLES: "WhoAmI GetStatus OpenSession CloseSession",
+        ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
+            GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar""",
+        ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
+            CancelBackfill CancelRuns RetryRuns""",
+        ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
+            DeleteCalendar""",
+        ("worker:red",): "Session AdvanceFence",
+        ROLES[:4]: "GetFence",
+        ROLES[:5]: "ListWorkers ListQueues GetQueue",
+        ("monitor",): "GetTzdata",
+        ("backup",): "StreamSnapshot",
+        (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
+            TrustClock PreviewTzdata ApplyTzdata ApplyAccess ListAccess PlanAccess RevokeToken
+            ListAccessEvents""",
+    }.items()
+    for method in methods.split()
+}
+
+
+def test_every_method_has_an_expected_permission():
+    assert ALLOWED.keys() == RPCS.keys()
+
+
+async def test_invalid_tokens_are_rejected_everywhere(teams_on_three, monkeypatch):
+    teams = teams_on_three
+    monkeypatch.setattr(guard, "FAILURES_PER_TICK_MAX", 10**6)
+    expired = await teams.user("admin", expire_time=datetime.now(UTC) - timedelta(minutes=1))
+    revoked = await teams.user("admin")
+    await teams.admin.revoke_token(revoked.token_id)
+    await teams.replicated()
+    secrets = {
+        "requires": "",
+        "not known": new_token(),
+        "expired": expired.secret,
+        "revoked": revoked.secret,
+    }
+    for node in (teams.leader, (await teams.cluster.followers())[0]):
+        for word, secret in secrets.items():
+            user = teams.holder(secret, node)
+            for method in RPCS:
+                error = await user.error(method)
+                assert error.code is grpc.StatusCode.UNAUTHENTICATED, (node, word, method)
+                assert word in error.message
+                assert "tocsin_" not in repr(error)
+
+
+async def test_each_role_may_call_exactly_its_methods(teams_on_three):
+    teams = teams_on_three
+    first_frames = {"Session": {"credit": {}}, "StreamTriggers": {"seq": 1}}
+    for node in (teams.leader, (await teams.cluster.followers())[0]):
+        for role in ROLES:
+            user = await teams.user(*role.split(), node=node)
+            await teams.replicated()
+            for method in RPCS:
+                if role not in ALLOWED[method]:
+                    error = await user.error(method)
+                    assert error.code is grpc.StatusCode.PERMISSION_DENIED, (node, role, method)
+                    assert f"needs the role {error.detail['role']}" in error.message
+                elif node == teams.leader or method not in first_frames:
+                    code = await code_of(user.call(method, **first_frames.get(method, {})))
+                    assert code in ("OK", "INVALID_ARGUMENT", "NOT_FOUND"), (node, role, method)
+
+
+async def test_no_method_accepts_a_name_in_another_namespace(teams):
+    red = await teams.user("editor:red")
+    tried = 0
+    for method, rpc in RPCS.items():
+        for namespace, prefix in (("blue", "blue/"), ("default", "")):
+            job, run = f"{prefix}red", f"{prefix}red/manual-1"
+            values = {
+                "name": run if "Run" in method else namespace if "Queue" in method else job,
+                "names": ["red/a/manual-1", run],
+                "parent": namespace,
+                "job": {"name": job},
+                "calendar": {"name": job},
+                "exclusions": [job],
+                "resource": job,
+            }
+            for field in values.keys() & rpc.input_type.fields_by_name.keys():
+                if (method, field) != ("PreviewCalendar", "calendar"):  # reads nothing stored
+                    error = await red.error(method, **{field: values[field]})
+                    assert error.reason == "PERMISSION_DENIED", (method, field, namespace)
+                    tried += 1
+    assert tried >= 60
+
+
+async def code_of(call):
+    try:
+        await call
+    except grpc.aio.AioRpcError as error:
+        return error.code().name
+    return "OK"
