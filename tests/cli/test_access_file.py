@@ -35,6 +35,7 @@ def test_an_export_reads_back_with_only_active_tokens():
         ("principals: {a: {roles: [editor: b]}}", "principals.a.roles"),
         ("principals: {a: {tokens: [abc]}}", "token hash"),
         ("principals: {a: {tokens: [{expires: soon}]}}", "soon"),
+        ("principals: {a: {tokens: [{expires: }]}}", "not a time"),
         ("principals: {a: SECRET}", "contains a token"),
     ],
 )

@@ -91,7 +91,7 @@ def _token(principal: str, value: Tree, path: str, faults: list[str]) -> Token:
     )
     expires = as_text(fields.get("expires"), join(path, "expires"), faults)
     try:
-        expire_time = parse_instant(expires, UTC) if expires else None
+        expire_time = parse_instant(expires, UTC) if "expires" in fields else None
         return Token(parse_hash(fields.get("hash")).hex(), principal, expire_time)
     except ValueError as error:
         faults.append(f"{path}: {error}")
