@@ -108,6 +108,7 @@ class Context:
         Raises:
             LeaseLost, Cancelled, ...: the attempt is to stop; nothing counts any more.
             TimeoutError: no leader has taken it in time.
+            Overloaded: the cluster's `limits.total_checkpoints` is reached; nothing was saved.
         """
         self.check()
         saved = self._save(data)

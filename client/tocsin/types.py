@@ -406,6 +406,7 @@ class Attempt:
     end_time: datetime | None
     outcome: AttemptOutcome
     error: AttemptError | None
+    output_dropped: bool = False  # evicted by `limits.total_outputs`
     details: AttemptDetails | None = None
 
 
@@ -456,6 +457,7 @@ class Run:
     checkpoint_size: int = 0
     hand_retry_count: int = 0
     start_deadline_time: datetime | None = None
+    output_dropped: bool = False  # `limits.total_outputs` evicted the result or last error message
 
     @property
     def job(self) -> str:
@@ -826,6 +828,7 @@ class ClusterStatus:
     trusted_node: str = ""
     tzdata_version: str = ""
     alarms: Sequence[str] = ()
+    warnings: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -250,6 +250,7 @@ def _written(name: str, value: Any) -> Any:
 
 Name = Annotated[str, BeforeValidator(_name)]
 Address = Annotated[str, BeforeValidator(_address)]
+Total = Annotated[int | None, BeforeValidator(Bounded(size_bytes, "1MiB", "1024GiB"))]
 Count = Annotated[int, BeforeValidator(Bounded(whole_number, "1", "1000000000"))]
 
 
@@ -471,6 +472,24 @@ class LimitsConfig(_Section):
     )
     finished_runs: Count = Field(
         default=1_000_000, description="History: finished runs kept in the cluster."
+    )
+    total_outputs_bytes: Total = Field(
+        default=None,
+        alias="total_outputs",
+        description="History: total size of run outputs; the oldest are dropped first. "
+        "New clusters start with 128MiB, upgraded ones with no limit.",
+    )
+    total_payloads_bytes: Total = Field(
+        default=None,
+        alias="total_payloads",
+        description="Maximum total size of stored payloads. "
+        "New clusters start with 1GiB, upgraded ones with no limit.",
+    )
+    total_checkpoints_bytes: Total = Field(
+        default=None,
+        alias="total_checkpoints",
+        description="Maximum total size of stored checkpoints. "
+        "New clusters start with 128MiB, upgraded ones with no limit.",
     )
     fences: Count = Field(
         default=100_000, description="Maximum resources whose highest fencing token is stored."

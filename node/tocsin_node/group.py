@@ -11,6 +11,7 @@ from tocsin_node.core.command import SCHEMA
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import Wide
+from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
@@ -81,6 +82,7 @@ class RaftGroup:
                 JobCleaner(self.replica),
                 Backfills(self.replica),
                 Upgrade(self.replica),
+                ByteLimitKeeper(self.replica),
                 self.zones,
             ),
             on_serving=on_serving,

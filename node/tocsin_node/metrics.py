@@ -119,6 +119,13 @@ class Metrics:
         self._dead_letters = gauge("dead_letters", "Retained runs in the FAILED state.")
         self._alerts = gauge("alerts", "Jobs that have not succeeded in time or cannot be planned.")
         self._dropped_events = gauge("dropped_events", "Events dropped for existing subscriptions.")
+        self._stored, self._stored_limit = (
+            Gauge(name, text, ["kind"], registry=registry)
+            for name, text in (
+                ("tocsin_stored_bytes", "Size of stored outputs, payloads and checkpoints."),
+                ("tocsin_stored_bytes_limit", "Limit of tocsin_stored_bytes; 0 if there is none."),
+            )
+        )
         self._alarms = Gauge(
             "tocsin_alarms",
             "Active alarms on this node; tocsin cluster status describes them.",
@@ -267,6 +274,13 @@ class Metrics:
         self._jobs.set(len(state.jobs))
         self._active.set(len(state.waiting) + len(state.leases))
         self._dead_letters.set(state.failed_count)
+        for kind, used, most in (
+            ("outputs", state.usage.output_bytes, state.byte_limits.outputs),
+            ("payloads", state.usage.payload_bytes, state.byte_limits.payloads),
+            ("checkpoints", state.usage.checkpoint_bytes, state.byte_limits.checkpoints),
+        ):
+            self._stored.labels(kind).set(used)
+            self._stored_limit.labels(kind).set(most)
         self._alerts.set(state.alerts.count())
         self._dropped_events.set(sum(each.count for each in state.dropped_events.values()))
         for kind, alarms in self._replica.alarms.by_kind(leads=leads).items():

@@ -83,6 +83,20 @@ async def test_a_mixed_cluster_replicates_installs_snapshots_and_upgrades(
     assert not mixed.scratch.dead()
 
 
+async def test_an_upgraded_cluster_warns_about_byte_limits_but_is_healthy(mixed):
+    async with AsyncClient(str(mixed.scratch.config), timeout=PATIENCE_S) as client:
+        for old in (True, False):
+            for node_id in mixed.scratch.node_ids:
+                mixed.start_node(node_id, released=old)
+            await client.apply_job(Job(name="job", handler="h"))
+
+        async def warns():
+            status = mixed.tocsin("cluster", "status")
+            return status.returncode == 0 and "set limits.total_outputs" in status.stdout
+
+        await mixed.until("status warns and exits with 0", warns)
+
+
 def test_the_released_client_cli_and_workers_work_with_current_nodes(three, released):
     python(released, USER_PROGRAM, three.scratch.config)
     assert not three.scratch.dead()

@@ -53,6 +53,7 @@ def from_status(message: cluster_pb2.GetStatusResponse) -> ClusterStatus:
         trusted_node=message.trusted_node,
         tzdata_version=message.tzdata_version,
         alarms=tuple(message.alarms),
+        warnings=tuple(message.warnings),
     )
 
 

@@ -36,6 +36,7 @@ def from_run(message: run_pb2.Run) -> Run:
         attempts=tuple(_from_attempt(attempt) for attempt in message.attempts),
         progress=message.progress,
         result=message.result,
+        output_dropped=message.output_dropped,
         covers_from_time=optional_time(message, "covers_from_time"),
         covers_to_time=optional_time(message, "covers_to_time"),
         covers_count=message.covers_count,
@@ -92,6 +93,7 @@ def _from_attempt(message: run_pb2.Attempt) -> Attempt:
         end_time=optional_time(message, "end_time"),
         outcome=from_enum(run_pb2.AttemptOutcome, message.outcome, AttemptOutcome),
         error=error,
+        output_dropped=message.output_dropped,
         details=_from_details(message.details) if message.HasField("details") else None,
     )
 

@@ -103,7 +103,9 @@ def print_attempts(attempts: Sequence[Attempt]) -> None:
                 attempt.worker_id,
                 shown_instant(attempt.start_time, milliseconds=True),
                 shown_elapsed(_elapsed(attempt.start_time, attempt.end_time)),
-                str(attempt.error or "-"),
+                f"{attempt.error}(output dropped)"
+                if attempt.error and attempt.output_dropped
+                else str(attempt.error or "-"),
             ]
             for number, attempt in zip(_numbers(attempts), attempts, strict=True)
         ],
@@ -163,6 +165,8 @@ def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
 
 
 def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:
+    if run.output_dropped:
+        return [("result", "output dropped to stay within limits.total_outputs")]
     text, rest = output_of(run)
     if text is None:
         shown = run.result.decode(errors="backslashreplace")

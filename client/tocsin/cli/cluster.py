@@ -356,6 +356,8 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
     click.echo(_clock_words(teller))
     for alarm in _alarms(nodes, leader):
         click.echo(f"ALARM: {_output.safe(alarm)}")
+    for warning in teller.warnings:
+        click.echo(f"warning: {_output.safe(warning)}")
     restored = _restored_of(answers)
     if restored is not None:
         _print_restored(restored)
@@ -491,6 +493,7 @@ def _status_json(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         "nodesUp": len(_counting(nodes, leader)),
         "nodesNeeded": majority(len(nodes)),
         "alarms": _alarms(nodes, leader),
+        "warnings": list(_teller(nodes, leader).warnings),
         "nodes": [
             {
                 "id": node.id,

@@ -178,6 +178,10 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     """
     with settings.client() as client:
         found = client.get_run(name, stale_ok=stale)
+    if found.output_dropped:
+        raise click.ClickException(
+            f"the output of {found.name} was dropped to stay within limits.total_outputs"
+        )
     text, rest = output_of(found)
     error = found.attempts[-1].error if found.attempts else None
     if text is None and not found.result and error is not None:

@@ -144,6 +144,7 @@ class GetStatusResponse(_message.Message):
     REJOINING_FIELD_NUMBER: _builtins.int
     ALERT_COUNT_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """As `cluster.yaml` names it."""
     node_id: _builtins.str
@@ -207,6 +208,10 @@ class GetStatusResponse(_message.Message):
     def restored(self) -> Global___Restored:
         """Set if the cluster was restored from a backup."""
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Advice for the operator, one sentence each. Unlike alarms, these do not mean degraded service."""
+
     def __init__(
         self,
         *,
@@ -234,10 +239,11 @@ class GetStatusResponse(_message.Message):
         rejoining: _builtins.bool = ...,
         alert_count: _builtins.int = ...,
         dead_letter_count: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_time", b"cluster_time", "restored", b"restored", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -256,6 +256,7 @@ class Run(_message.Message):
     CHECKPOINT_SIZE_FIELD_NUMBER: _builtins.int
     HAND_RETRY_COUNT_FIELD_NUMBER: _builtins.int
     START_DEADLINE_TIME_FIELD_NUMBER: _builtins.int
+    OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`, the last part `20261129T070000Z`, `manual-{request_id}`,
     `after-{last part of the run before}.{uid of its job}` or `event-{log index}-{n}`. Out.
@@ -296,6 +297,10 @@ class Run(_message.Message):
     """Bytes that an attempt left for the next one. Out."""
     hand_retry_count: _builtins.int
     """Times it was made to wait again by RetryRuns. Out."""
+    output_dropped: _builtins.bool
+    """The result, or the error message of the last attempt, was dropped to keep the history within
+    `limits.total_outputs`.
+    """
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """Nominal time of the occurrence, a whole second; unset for a manual trigger. Out."""
@@ -370,10 +375,11 @@ class Run(_message.Message):
         checkpoint_size: _builtins.int = ...,
         hand_retry_count: _builtins.int = ...,
         start_deadline_time: _timestamp_pb2.Timestamp | None = ...,
+        output_dropped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -391,6 +397,7 @@ class Attempt(_message.Message):
     OUTCOME_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     DETAILS_FIELD_NUMBER: _builtins.int
+    OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """From 1; a number is granted again after a release, a fencing token never. Out."""
     worker_id: _builtins.str
@@ -399,6 +406,8 @@ class Attempt(_message.Message):
     """Log index of the grant. Out."""
     outcome: Global___AttemptOutcome.ValueType
     """Out."""
+    output_dropped: _builtins.bool
+    """This attempt's output was dropped to keep the history within `limits.total_outputs`."""
     @_builtins.property
     def start_time(self) -> _timestamp_pb2.Timestamp:
         """When the lease was granted and when the attempt ended. Out."""
@@ -426,10 +435,11 @@ class Attempt(_message.Message):
         outcome: Global___AttemptOutcome.ValueType = ...,
         error: Global___AttemptError | None = ...,
         details: Global___AttemptDetails | None = ...,
+        output_dropped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "end_time", b"end_time", "error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "end_time", b"end_time", "error", b"error", "fencing_token", b"fencing_token", "number", b"number", "outcome", b"outcome", "start_time", b"start_time", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "end_time", b"end_time", "error", b"error", "fencing_token", b"fencing_token", "number", b"number", "outcome", b"outcome", "output_dropped", b"output_dropped", "start_time", b"start_time", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1002,8 +1002,35 @@ class CheckpointAcks(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Rejection(_message.Message):
+        """A checkpoint that was not saved. Its lease is still valid."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        LEASE_FIELD_NUMBER: _builtins.int
+        MESSAGE_FIELD_NUMBER: _builtins.int
+        message: _builtins.str
+        """The reason, for people."""
+        @_builtins.property
+        def lease(self) -> Global___Lease:
+            """Which attempt."""
+
+        def __init__(
+            self,
+            *,
+            lease: Global___Lease | None = ...,
+            message: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "message", b"message"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SEQ_FIELD_NUMBER: _builtins.int
     ITEMS_FIELD_NUMBER: _builtins.int
+    OVER_QUOTA_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """The Checkpoints frame that this answers, at once or in parts."""
     @_builtins.property
@@ -1012,15 +1039,22 @@ class CheckpointAcks(_message.Message):
         took before they were in the log: that one is answered.
         """
 
+    @_builtins.property
+    def over_quota(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckpointAcks.Rejection]:
+        """Checkpoints that would exceed `limits.total_checkpoints`. They are not in `items`, where an
+        older worker would take them as saved.
+        """
+
     def __init__(
         self,
         *,
         seq: _builtins.int = ...,
         items: _abc.Iterable[Global___CheckpointAcks.Item] | None = ...,
+        over_quota: _abc.Iterable[Global___CheckpointAcks.Rejection] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "over_quota", b"over_quota", "seq", b"seq"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 from dataclasses import dataclass
 
-from tocsin.errors import ControlFlow
+from tocsin.errors import ControlFlow, Overloaded
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key
 
@@ -53,13 +53,20 @@ class Checkpoints:
             frame.items.add(lease=lease, data=checkpoint.data)
         return frame
 
-    def acknowledge(self, key: Key, seq: int) -> None:
+    def acknowledge(self, key: Key, seq: int, error: Overloaded | None = None) -> None:
         """Completes the checkpoint sent in frame `seq`, unless a newer one has replaced it."""
         checkpoint = self.pending.get(key)
         if checkpoint is not None and checkpoint.seq == seq:
-            self.finish(key, None)
+            self.finish(key, error)
 
-    def finish(self, key: Key, cause: ControlFlow | None) -> None:
+    def reject(self, frame: worker_pb2.CheckpointAcks) -> None:
+        """Fails the checkpoints that the cluster had no room for."""
+        for item in frame.over_quota:
+            detail = {"limit": "total_checkpoints"}
+            error = Overloaded(item.message, reason="QUOTA_EXCEEDED", metadata=detail)
+            self.acknowledge((item.lease.run, item.lease.fencing_token), frame.seq, error)
+
+    def finish(self, key: Key, cause: ControlFlow | Overloaded | None) -> None:
         """Removes a checkpoint and resolves its futures; with a `cause`, they fail."""
         checkpoint = self.pending.pop(key, None)
         for saved in checkpoint.waiting if checkpoint is not None else ():

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 from collections.abc import Awaitable, Callable
 from typing import Protocol, runtime_checkable
 
 from tocsin_node.core.command import BeginIncarnation, BeginTerm
 from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.byte_limits import first_incarnation
 from tocsin_node.raft.engine import (
     EngineStopped,
     LeaderEvent,
@@ -204,7 +204,7 @@ class Leadership:
         before, restored = self._replica.state.incarnation, self._replica.engine.cluster_incarnation
         if restored and restored != before:
             return [BeginIncarnation(before, restored, True)]
-        return [] if before else [BeginIncarnation("", secrets.token_hex(16), False)]
+        return [] if before else [BeginIncarnation("", first_incarnation(), False)]
 
     def _begin_term(self, term: int) -> BeginTerm:
         config = self._replica.config

@@ -240,6 +240,7 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         cause=CAUSE[stored.cause],
         progress=1.0 if stored.state is RunState.SUCCEEDED else progress,
         result=stored.result,
+        output_dropped=stored.lease is None and any(a.output_dropped for a in stored.attempts[-1:]),
         covers_count=stored.covers_count,
         cancel_requested=stored.cancel_requested,
         job_version=stored.version,
@@ -294,6 +295,7 @@ def _attempt(proto: run_pb2.Attempt, stored: Attempt) -> None:
     put_time(proto.start_time, stored.start_time_ms)
     put_time(proto.end_time, stored.end_time_ms)
     proto.outcome = ATTEMPT_OUTCOME[stored.outcome]
+    proto.output_dropped = stored.output_dropped
     if stored.error_kind or stored.error_message:
         proto.error.kind = stored.error_kind
         proto.error.message = stored.error_message

@@ -19,6 +19,7 @@ from tocsin_node.admission import RequestError, shown
 from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
 from tocsin_node.core.command import ClockBase
 from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.byte_limits import limit_warnings
 from tocsin_node.raft.engine import (
     DiskFull,
     PeerStatus,
@@ -100,6 +101,7 @@ class ClusterService:
             alert_count=state.alerts.count(),
             dead_letter_count=state.failed_count,
             tzdata_version=state.tzdata,
+            warnings=limit_warnings(replica),
             alarms=self._fitness.alarms(leads=self._standing.serves),
         )
         if (restored := state.restored) is not None:

@@ -147,6 +147,9 @@ class Checkpoints:
         answers: dict[int, worker_pb2.CheckpointAcks] = {}
         for one, result in zip(written, results, strict=True):
             acks = answers.setdefault(one.seq, worker_pb2.CheckpointAcks(seq=one.seq))
+            if isinstance(result, Rejected) and result.reason is Reason.QUOTA_EXCEEDED:
+                acks.over_quota.add(lease=one.lease, message=result.message)
+                continue
             outcome, token = outcome_of(result)
             acks.items.add(lease=one.lease, outcome=outcome, current_token=token)
         for acks in answers.values():

@@ -1,0 +1,70 @@
+"""Logs the cluster's byte limits: the leader's settings, or the defaults in a new cluster.
+
+A cluster created before these limits existed gets no defaults, so that an upgrade drops nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+
+from msgspec.structs import asdict
+
+from tocsin_node.core.command import SetByteLimits
+from tocsin_node.core.model import ByteLimits
+from tocsin_node.core.rules.storage import has_excess_output
+from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.replica import Replica
+
+DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20)
+CHECK_S = 1.0
+# A cluster's first entry must be readable by older members, so its incarnation carries the marker.
+_GETS_DEFAULTS = "000000b5"
+
+log = logging.getLogger(__name__)
+
+
+def first_incarnation() -> str:
+    """A random name for a new cluster, which marks it as getting the default limits."""
+    return secrets.token_hex(12) + _GETS_DEFAULTS
+
+
+def wanted_limits(replica: Replica) -> ByteLimits:
+    """Each limit as configured on this node, otherwise as stored, otherwise its default."""
+    config, stored = replica.config.limits, replica.state.byte_limits
+    default = DEFAULTS if replica.state.incarnation.endswith(_GETS_DEFAULTS) else ByteLimits()
+    return ByteLimits(
+        config.total_outputs_bytes or stored.outputs or default.outputs,
+        config.total_payloads_bytes or stored.payloads or default.payloads,
+        config.total_checkpoints_bytes or stored.checkpoints or default.checkpoints,
+    )
+
+
+def limit_warnings(replica: Replica) -> list[str]:
+    """Names the limits that an upgraded cluster still lacks."""
+    wanted = asdict(wanted_limits(replica))
+    unset = ", ".join(f"limits.total_{kind}" for kind, most in wanted.items() if not most)
+    if not unset or replica.state.schema < SetByteLimits.schema:
+        return []
+    return [f"stored data can fill the nodes' memory: set {unset} in the cluster file"]
+
+
+class ByteLimitKeeper(LeaderLoop):
+    """Sets the limits once every member supports them, and evicts until outputs fit."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__("byte limits")
+        self._replica = replica
+
+    async def _pass(self) -> None:
+        replica = self._replica
+        wanted = wanted_limits(replica)
+        if replica.state.schema < SetByteLimits.schema:
+            await asyncio.sleep(CHECK_S)
+        elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
+            await replica.execute(SetByteLimits(wanted), reserved=True)  # each entry drops some
+        else:
+            for warning in limit_warnings(replica):
+                log.warning("%s", warning)
+            await self._wake.wait(None)
