@@ -20,6 +20,7 @@ from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.api.registration import register_services
+from tocsin_node.api.relay import Relay
 from tocsin_node.certs import CertificateError
 from tocsin_node.clock import Clock, ClusterClock
 from tocsin_node.config import Config
@@ -96,7 +97,7 @@ class Server:
             make_engine=make_engine,
             zones=zones,
         )
-        self._forwarder = Forwarder(node_id, dial)
+        self._forwarder = Forwarder(group.leadership, dial)
         router = Router(
             group.leadership,
             config.api_addresses(),
@@ -108,7 +109,8 @@ class Server:
             group.replica, group.leadership, router, admins.hashes if config.auth else None
         )
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
-        self.interceptor = RoutingInterceptor(router, self.guard)
+        self.relay = Relay(group.leadership, router, self._forwarder)
+        self.interceptor = RoutingInterceptor(router, self.guard, self.relay)
         address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None
@@ -153,6 +155,7 @@ class Server:
             task.cancel()
         self.guard.stop()
         await self.health.shut_down()
+        self.relay.close()
         if self.metrics is not None:
             await self.metrics.stop()
         if self._services is not None:

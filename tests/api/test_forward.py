@@ -189,7 +189,7 @@ async def edge(
     async def unexpected(request: Any, context: Any) -> Any:
         raise AssertionError("this node must not answer by itself")
 
-    forwarder = Forwarder("n1")
+    forwarder = Forwarder(standing)
     addresses = {"n1": "127.0.0.1:1", "n2": leader_address}
     router = Router(standing, addresses, forwarder.forward)
     replica = Replica(config(Path("unused")), ClusterClock(HostClock()))

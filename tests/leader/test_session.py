@@ -750,7 +750,7 @@ async def test_a_session_over_grpc_works_and_is_cut_off_when_the_worker_does_not
 ) -> None:
     monkeypatch.setattr(api_worker, "SILENT_PULSES_MAX", 4)
     async with Node() as node:
-        forwarder = Forwarder("n1")
+        forwarder = Forwarder(Standing(node))
         router = Router(Standing(node), node.replica.config.api_addresses(), forwarder.forward)
         guard = Guard(node.replica, Standing(node), router, None)
         server = grpc.aio.server(interceptors=[RoutingInterceptor(router, guard)])

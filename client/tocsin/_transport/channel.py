@@ -1,15 +1,21 @@
-"""Nodes, the leader hint, reconnecting and deadlines: the client's only import of grpc.
+"""Nodes, the leader hint, reconnecting and deadlines.
 
 Owns one channel per node, opened when first needed, and remembers who leads. `_retry` decides which
 calls repeat; this module carries that out. Channels belong to one event loop of one process: in
 another loop new ones are opened, and so they are after a fork that came before the first call.
 After a later one grpc would hang in the child, so that is refused.
+
+The leader's address may be unreachable from here, for example behind a load balancer. A hint is
+therefore followed only once its channel is connected. Until then the node that gave the hint
+forwards calls and relays streams.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import math
 import os
 import random
 import time
@@ -26,7 +32,9 @@ from grpc_status import rpc_status
 from tocsin._transport import retry as _retry
 from tocsin._transport.credentials import SERVER_NAME, CredentialFile
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
+from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
+from tocsin._transport.search import LEADER_ADDRESS, LEADER_ID, TERM, find_successor, headers
 from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.v1 import (
     access_pb2_grpc,
@@ -51,14 +59,14 @@ ENDPOINTS_VARIABLE = "TOCSIN_ENDPOINTS"
 ENDPOINTS_FILE = "cluster.yaml"  # in the working directory, when nothing else is said
 DOWNLOAD_SILENCE_MAX = 600.0  # seconds; a node writes all of a backup before it sends any
 STREAM_SILENCE_MAX = 12.0  # seconds; a watch sends something at least every 5
+WATCH_HEARTBEAT = 2.0  # seconds between the messages of an idle watch
+HINT_CONNECT_WITHIN = 0.25  # seconds to wait for a connection to a newly named leader
 
 SENT_MAX = 10_000  # changes whose first time is remembered
 _TOO_LARGE = "larger than max"  # how grpc words what it does not let through, either way
 _REQUEST_TIME = "tocsin-request-time"
 _CLUSTER_ID = "tocsin-cluster-id"
-# How a node names the leader in the metadata of its answers.
-_LEADER_ID = "tocsin-leader-id"
-_LEADER_ADDRESS = "tocsin-leader-address"
+_RELAY = "tocsin-relay"
 
 CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     ("grpc.keepalive_time_ms", 10_000),
@@ -76,6 +84,8 @@ CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     ("grpc.enable_http_proxy", 0),
     # By default, a name that has moved to another address is not looked up again for 30 s.
     ("grpc.dns_min_time_between_resolutions_ms", 1_000),
+    # Otherwise channels to a load balancer share one connection, and so reach the same node.
+    ("grpc.use_local_subchannel_pool", 1),
 )
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
@@ -234,7 +244,12 @@ class Pool:
         self._sent: OrderedDict[str, int] = OrderedDict()
         self._turn = int(uniform(0, len(self.nodes) - 1e-9))
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
-        self._stubs: dict[str, tuple[str, Stubs]] = {}  # by node id, with the address dialled
+        self._links: dict[str, Link] = {}
+        self._retired: list[Link] = []  # replaced, and closed once their calls have ended
+        self._informant: str | None = None  # the node that named the leader
+        self._hint_time = 0.0
+        self._learned: set[str] = set()  # nodes known only from hints
+        self._silent: set[str] = set()
 
     async def call(
         self,
@@ -264,9 +279,9 @@ class Pool:
         avoid: str | None = None
         while True:
             if failed is None:
-                target = node or self.pick(avoid)
-                left = deadline - time.monotonic()
-                result = await self._try(method, request, target, min(left, _retry.TRY_TIMEOUT))
+                target = node or await self.choose(avoid, within=deadline - time.monotonic())
+                left = min(deadline - time.monotonic(), _retry.TRY_TIMEOUT)
+                result = await self._try(method, request, target, left, pinned=node is not None)
             else:
                 result, failed = failed, None
             if not isinstance(result, Failure):
@@ -307,24 +322,28 @@ class Pool:
         retry = Retry(self._uniform)
         avoid: str | None = None
         while True:
-            target = self.pick(avoid)
+            target = await self.choose(avoid)
             first_within = (
                 STREAM_SILENCE_MAX
                 if started
                 else max(0.05, min(_retry.TRY_TIMEOUT, deadline - time.monotonic()))
             )
-            call = method(self._dial(target))(request(), metadata=self._metadata())
+            link = self._link(target)
+            call = method(link.stubs)(request(), metadata=self._metadata())
+            link.calls += 1
+            expected_in = 0.0
             try:
                 while True:
                     # Not wait_for: on Python 3.11 it loses a cancellation that comes with a result.
-                    async with asyncio.timeout(first_within):
+                    async with asyncio.timeout(first_within), link.waiting(expected_in):
                         message = await call.read()
                     if message is grpc.aio.EOF:
                         failure = self._failure(target, "UNAVAILABLE", "the node ended the stream")
                         break
                     if not started or retry.failures:
-                        self._learn_from(target, await call.initial_metadata())
+                        self._learn_from(link, await call.initial_metadata())
                     started, first_within = True, STREAM_SILENCE_MAX
+                    expected_in = WATCH_HEARTBEAT
                     retry.succeeded()
                     yield cast("_Resp", message)
             except grpc.aio.AioRpcError as error:
@@ -334,7 +353,10 @@ class Pool:
                 failure = self._decode(target, error)
             except TimeoutError:
                 failure = self._failure(target, "DEADLINE_EXCEEDED", "the node stopped responding")
+            except Superseded:
+                failure = self._superseded(target)
             finally:
+                link.calls -= 1
                 call.cancel()
             again = retry.next(failure)
             if again is None:
@@ -357,7 +379,9 @@ class Pool:
         Raises:
             ApiError: the node refused, broke off, or fell silent.
         """
-        call = method(self._dial(node))(request, metadata=self._metadata())
+        link = self._link(node)
+        call = method(link.stubs)(request, metadata=self._metadata())
+        link.calls += 1
         failure: Failure | None = None
         try:
             while True:
@@ -371,31 +395,63 @@ class Pool:
         except TimeoutError:
             failure = self._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
         finally:
+            link.calls -= 1
             call.cancel()
         raise self._final(failure, request, node, DOWNLOAD_SILENCE_MAX)
 
     def session(self, node: str) -> SessionStream:
         """Opens a worker session with one node; nothing is sent before the first frame."""
-        call: Any = self._dial(node).workers.Session(metadata=self._metadata())
-        return SessionStream(self, node, call)
+        return SessionStream(self, node, lambda stubs: stubs.workers.Session)
 
     def triggers(self, node: str) -> TriggerStream:
         """Opens a stream of triggers to one node."""
-        call: Any = self._dial(node).jobs.StreamTriggers(metadata=self._metadata())
-        return TriggerStream(self, node, call)
+        return TriggerStream(self, node, lambda stubs: stubs.jobs.StreamTriggers)
+
+    async def choose(self, avoid: str | None = None, *, within: float = math.inf) -> str:
+        """As `pick`, but a newly named leader first gets a moment to connect.
+
+        Args:
+            within: seconds that the caller has left; at most half are spent waiting.
+        """
+        self._check_owner()
+        while unused := next((link for link in self._retired if not link.calls), None):
+            self._retired.remove(unused)
+            await unused.stubs.channel.close()
+        patience = self._hint_time + HINT_CONNECT_WITHIN - time.monotonic()
+        if self.leader is not None and patience > 0:
+            link = self._link(self.leader)
+            link.calls += 1
+            try:
+                await link.connect(min(patience, within / 2))
+            finally:
+                link.calls -= 1
+        return self.pick(avoid)
 
     def pick(self, avoid: str | None = None) -> str:
-        """The node to ask next: the leader if one is known, else each in turn."""
+        """The node to ask next: the leader if connected, else who named it, else each in turn."""
         if self.leader is not None and self.leader != avoid:
-            return self.leader
-        names = list(self.nodes)
+            if self.leader == self._informant or self.reaches_leader():
+                return self.leader
+            if self._informant is not None:
+                return self._informant
+        self._silent = {name for name in self._silent if not self._link(name).is_connected()}
+        usable = [
+            name
+            for name in self.nodes
+            if name not in self._learned or self._link(name).is_connected()
+        ]
+        names = [name for name in usable if name not in self._silent] or usable
         for _ in names:
             self._turn = (self._turn + 1) % len(names)
             if names[self._turn] != avoid:
                 break
         return names[self._turn]
 
-    def learn(self, leader_id: str, address: str = "") -> str | None:
+    def reaches_leader(self) -> bool:
+        """Whether the channel to the presumed leader is connected; starts connecting if not."""
+        return self.leader is not None and self._link(self.leader).is_connected()
+
+    def learn(self, leader_id: str, address: str = "", informant: str | None = None) -> str | None:
         """Remembers who leads, as told by a node; returns its id here, or None if unusable.
 
         A leader that the endpoints do not name is added, so that a client that knows one node can
@@ -409,8 +465,12 @@ class Pool:
                 return None
             by_address = {value: key for key, value in self.nodes.items()}
             known = by_address.get(address, leader_id)
-            self.nodes.setdefault(known, address)
+            if known not in self.nodes:
+                self.nodes[known] = address
+                self._learned.add(known)
+        self._informant = informant or known
         if known != self.leader:
+            self._hint_time = time.monotonic()
             if known != self._told:
                 level = logging.INFO if self.tells else logging.DEBUG
                 log.log(level, "leader is %s at %s", known, self.nodes[known])
@@ -418,30 +478,62 @@ class Pool:
         return known
 
     def forget(self, node: str) -> None:
-        """Stops taking this node for the leader."""
+        """Stops taking this node for the leader, or for the way to it."""
         if self.leader == node:
             self.leader = None
+        if self._informant == node:
+            self._informant = None
 
     async def close(self) -> None:
         """Closes the channels that belong to the running loop; the pool may be used again."""
-        stubs = self._stubs
-        self._stubs = {}
+        links = [*self._links.values(), *self._retired]
+        self._links, self._retired = {}, []
         if self._owner == (os.getpid(), asyncio.get_running_loop()):
-            for _, entry in stubs.values():
-                await entry.channel.close()
+            for link in links:
+                await link.stubs.channel.close()
 
-    def _dial(self, node: str) -> Stubs:
+    def _check_owner(self) -> None:
         owner = (os.getpid(), asyncio.get_running_loop())
         if self._owner != owner:
             if self._dial_address is None:
                 _Forks.check()  # before old channels are let go of, where grpc would hang
-            self._owner, self._stubs = owner, {}
+            self._owner, self._links, self._retired = owner, {}, []
+
+    def _link(self, node: str) -> Link:
+        self._check_owner()
         self._refresh_credentials()
+        link = self._links.get(node)
+        if link is None or link.address != self.nodes[node]:
+            self._retire(node)
+            self._links[node] = link = self._new_link(node)
+        return link
+
+    def _new_link(self, node: str) -> Link:
         address = self.nodes[node]
-        dialled = self._stubs.get(node)
-        if dialled is None or dialled[0] != address:
-            self._stubs[node] = dialled = (address, Stubs(self._open(address)))
-        return dialled[1]
+        on_silence = self._fail_over if self._dial_address is None else None
+        return Link(node, address, Stubs(self._open(address)), on_silence)
+
+    def _retire(self, node: str) -> None:
+        if node in self._links:
+            self._retired.append(self._links.pop(node))
+
+    async def _fail_over(self, silent: Link) -> None:
+        """Moves the calls of a silent link once another node names a leader of a later term."""
+        endpoints = [name for name in self.nodes if name != silent.node]
+        configured = [name for name in self.nodes if name not in self._learned]
+        if len(configured) == 1:
+            # It may be a load balancer, which can send one new connection to the silent node.
+            endpoints += configured * (2 - endpoints.count(configured[0]))
+        leader_id, address, informant = await find_successor(
+            silent, endpoints, self._new_link, self._metadata()
+        )
+        self._silent.add(silent.node)
+        self._retire(silent.node)
+        self._retire(informant.node)
+        self._links[informant.node] = informant
+        self.forget(silent.node)
+        self.learn(leader_id, address, informant.node)
+        silent.abandon()
 
     def _open(self, address: str) -> grpc.aio.Channel:
         if self._dial_address is not None:
@@ -456,7 +548,8 @@ class Pool:
         if self._in_use is previous:
             return
         if self._in_use.ca != previous.ca:
-            self._stubs = {}
+            for node in list(self._links):
+                self._retire(node)
         if self._uses_file_endpoints:
             self.nodes.update(self._in_use.endpoints)
 
@@ -466,17 +559,27 @@ class Pool:
         request: _Req,
         node: str,
         within: float,
+        *,
+        pinned: bool,
     ) -> _Resp | Failure:
+        link = self._link(node)
+        link.calls += 1
         try:
-            call = method(self._dial(node))(
+            call = method(link.stubs)(
                 request,
                 timeout=max(within, 0.001),
                 metadata=(*self._metadata(), *self._first_sent(request)),
             )
-            response = await call
-            self._learn_from(node, await call.initial_metadata(), await call.trailing_metadata())
+            async with contextlib.nullcontext() if pinned else link.waiting():
+                response = await call
+            link.succeeded()
+            self._learn_from(link, await call.initial_metadata(), await call.trailing_metadata())
         except grpc.aio.AioRpcError as error:
             return self._decode(node, error)
+        except Superseded:
+            return self._superseded(node)
+        finally:
+            link.calls -= 1
         return response
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
@@ -512,19 +615,28 @@ class Pool:
         if not again.elsewhere:
             return None
         self.forget(failure.node)
-        if failure.reason == "NOT_LEADER":
+        link = self._links.get(failure.node)
+        if link is not None and link.failed(timed_out=failure.code == "DEADLINE_EXCEEDED"):
+            self._retire(failure.node)
+        if failure.reason == "NO_LEADER":
+            self.leader = None
+        elif failure.reason == "NOT_LEADER":
             leader_id = failure.metadata.get("leader_id", "")
             if leader_id != failure.node:
-                self.learn(leader_id, failure.metadata.get("leader_address", ""))
+                self.learn(leader_id, failure.metadata.get("leader_address", ""), failure.node)
         return failure.node
 
-    def _learn_from(self, node: str, *sources: Any) -> None:
-        for source in sources:
-            # Before grpcio 1.80, Metadata.keys() yields pairs, so dict(source) raises KeyError.
-            found = dict(iter(source or ()))
-            if leader_id := found.get(_LEADER_ID):
-                self.learn(_text(leader_id), _text(found.get(_LEADER_ADDRESS, "")))
+    def _learn_from(self, link: Link, *sources: Any) -> None:
+        for found in map(headers, sources):
+            if leader_id := found.get(LEADER_ID):
+                if found.get(TERM, "").isdecimal():
+                    link.term = int(found[TERM])
+                self.learn(leader_id, found.get(LEADER_ADDRESS, ""), link.node)
                 return
+
+    def _superseded(self, node: str) -> Failure:
+        message = "the node stopped responding, and another node leads"
+        return _with(self._failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
 
     def _decode(self, node: str, error: grpc.aio.AioRpcError) -> Failure:
         failure = self._failure(node, error.code().name, error.details() or "")
@@ -568,27 +680,49 @@ def open_channel(address: str, ca: bytes | None = None) -> grpc.aio.Channel:
 class Stream(Generic[_Req, _Resp]):
     """The two directions of one stream. Messages of another one never appear on it."""
 
-    def __init__(self, pool: Pool, node: str, call: Any) -> None:
+    def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
         self.node = node
+        # A follower redirects the stream unless it is asked to relay it.
+        self._relayed = pool.leader not in (None, node) and not pool.reaches_leader()
         self._pool = pool
-        self._call = call
+        self._link = pool._link(node)
+        relay = ((_RELAY, "1"),) if self._relayed else ()
+        self._call = method(self._link.stubs)(metadata=(*pool._metadata(), *relay))
+        self._link.calls += 1
+        self._open = True
+        self._answered = False
 
     async def read(self) -> _Resp | None:
         """The next message; None when the node ended the stream. Raises StreamBroken."""
         try:
-            frame = await self._call.read()
-        except grpc.aio.AioRpcError as error:
+            async with self._link.waiting():
+                frame = await self._call.read()
+        except (grpc.aio.AioRpcError, Superseded) as error:
             raise self._broken(error) from error
-        return None if frame is grpc.aio.EOF else cast("_Resp", frame)
+        if frame is grpc.aio.EOF:
+            return None
+        if self._answered:  # the first message may be a redirect
+            self._link.succeeded()
+        else:
+            self._answered = True
+            self._pool._learn_from(self._link, await self._call.initial_metadata())
+        return cast("_Resp", frame)
 
     async def write(self, frame: _Req) -> None:
         """Sends a message, waiting for flow control. Raises StreamBroken."""
         try:
-            await self._call.write(frame)
-        except grpc.aio.AioRpcError as error:
+            async with self._link.waiting():
+                await self._call.write(frame)
+        except (grpc.aio.AioRpcError, Superseded) as error:
             raise self._broken(error) from error
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
+
+    def unneeded_relay(self) -> Failure | None:
+        """The reason to end this stream if it is relayed and the leader has become reachable."""
+        if self._relayed and self._pool.leader != self.node and self._pool.reaches_leader():
+            return self.failure("UNAVAILABLE", "the leader is now directly reachable")
+        return None
 
     async def finish(self) -> None:
         """Says that nothing more follows; the node then ends the stream."""
@@ -598,11 +732,16 @@ class Stream(Generic[_Req, _Resp]):
             return  # it is over already, which is what was wanted
 
     def cancel(self) -> None:
-        """Drops the stream."""
+        """Drops the stream. Must be called however it ended, to release its connection."""
         self._call.cancel()
+        if self._open:
+            self._open = False
+            self._link.calls -= 1
 
-    def _broken(self, error: grpc.aio.AioRpcError) -> StreamBroken:
+    def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
         """What the node said; where it said nothing, grpc may call a broken stream anything."""
+        if isinstance(error, Superseded):
+            return StreamBroken(self._pool._superseded(self.node))
         failure = self._pool._decode(self.node, error)
         if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
             failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
@@ -681,10 +820,6 @@ def _with(failure: Failure, **changes: Any) -> Failure:
 
 def _seconds(value: Duration) -> float:
     return value.seconds + value.nanos / 1e9
-
-
-def _text(value: str | bytes) -> str:
-    return value if isinstance(value, str) else value.decode("utf-8", "replace")
 
 
 def _refuse_too_large(request: Any) -> None:

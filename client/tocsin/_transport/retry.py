@@ -49,6 +49,7 @@ class Failure:
         code: name of the gRPC status code.
         reason: of `google.rpc.ErrorInfo`; empty if the node gave none.
         retry_after: seconds that the node asks to wait, from `google.rpc.RetryInfo`.
+        superseded: the node was silent, and the client has already found the new leader.
     """
 
     node: str
@@ -60,6 +61,7 @@ class Failure:
     retry_after: float | None = None
     field_path: str | None = None
     hint: str | None = None
+    superseded: bool = False
 
     @property
     def may_have_taken_effect(self) -> bool:
@@ -84,7 +86,7 @@ class Failure:
         """In a few words, for a list of what was tried."""
         if self.reason:
             return f"{self.reason}: {self.message}" if self.message else self.reason
-        if self.code == "DEADLINE_EXCEEDED":
+        if self.code == "DEADLINE_EXCEEDED" and not self.superseded:
             return "timed out"
         if "Connection refused" in self.message:
             return "connection refused"
@@ -111,6 +113,8 @@ class Retry:
     def next(self, failure: Failure) -> Again | None:
         """What to do after this failure; None: raise it, repeating cannot help."""
         self.failures.append(failure)
+        if failure.superseded:
+            return Again(0.0, elsewhere=False)
         if failure.reason == "OVERLOADED":
             pause = failure.retry_after if failure.retry_after is not None else self._backoff()
             return Again(pause, elsewhere=False)

@@ -69,7 +69,7 @@ class ClusterCalls(ServiceCalls):
             ApiError: the node refused, or it broke off; take it again.
             OSError: the file could not be written.
         """
-        node = node_id or self._pool.leader or self._pool.pick()
+        node = node_id or await self._pool.choose()
         if node not in self._pool.nodes:
             known = ", ".join(self._pool.nodes)
             raise ValueError(f"{node!r} is not a node of this cluster; known nodes: {known}")

@@ -127,7 +127,7 @@ class _Line:
         avoid: str | None = None
         try:
             while True:
-                failure = await self._serve(self._pool.pick(avoid))
+                failure = await self._serve(await self._pool.choose(avoid))
                 if failure is None:
                     return
                 if failure.code == "UNIMPLEMENTED":
@@ -163,6 +163,8 @@ class _Line:
     async def _write(self, stream: TriggerStream, reading: asyncio.Task[Failure]) -> Failure | None:
         silent = stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
         while not reading.done():
+            if not self._sent and (reason := stream.unneeded_relay()):
+                return reason
             self._wake.clear()
             message = self._next_message()
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
 from typing import NamedTuple
@@ -62,18 +63,22 @@ class Connection:
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
         self._welcomed = False
-        stream = self._pool.session(self._pool.pick(self._avoid))
+        stream = self._pool.session(await self._pool.choose(self._avoid))
         try:
             async with asyncio.timeout(FIRST_FRAME_WITHIN):
                 hello_sent = self._clock()
-                await stream.write(worker_pb2.SessionRequest(hello=hello))
+                # A follower may end the stream first; the read then returns its redirect.
+                with contextlib.suppress(StreamBroken):
+                    await stream.write(worker_pb2.SessionRequest(hello=hello))
                 first = await stream.read()
         except TimeoutError:
             stream.cancel()
             return stream.failure("DEADLINE_EXCEEDED", "the node did not respond")
         except StreamBroken as broken:
+            stream.cancel()
             return broken.failure
         if first is None:
+            stream.cancel()
             return stream.failure("UNAVAILABLE", "the node ended the session")
         if not first.HasField("welcome"):
             stream.cancel()
@@ -81,7 +86,8 @@ class Connection:
         self._welcomed = True
         self._log_welcome(first.welcome)
         self.frame_time = self._clock()
-        self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node])
+        if self._pool.leader is None:
+            self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node], stream.node)
         return Handshake(stream, first.welcome, hello_sent)
 
     def failed(self, failure: Failure) -> float:
@@ -127,7 +133,7 @@ class Connection:
         )
 
     async def watch_silence(self, stream: SessionStream) -> Failure | None:
-        """Ends when nothing has come for too long.
+        """Ends when nothing has come for too long, or when a relay is no longer needed.
 
         After a sleep of this process itself, what has arrived meanwhile is read first.
         """
@@ -140,6 +146,8 @@ class Connection:
             before = now
             if now - self.frame_time > SILENCE_MAX:
                 return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
+            if reason := stream.unneeded_relay():
+                return reason
 
     def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
         """One line for each change of leader, however many nodes were asked meanwhile."""

@@ -16,9 +16,13 @@ from tocsin_node.api.metadata import (
 )
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
-from tocsin_node.service.routing import ConnectionLost, LeaderUnreachable
+from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable
+from tocsin_node.service.terms import TermWatch
 
 CONNECT_TIMEOUT_S = 2.0
+# After its term, a leader that is still alive gets this long to answer the calls that it holds.
+TERM_GRACE_S = 0.2
+_TRANSFER = "ClusterService/TransferLeadership"  # succeeds by ending the term
 
 
 class ForwardedError(Exception):
@@ -36,8 +40,11 @@ class Forwarder:
         dial: creates a channel to an address; by default over the network.
     """
 
-    def __init__(self, node_id: str, dial: Callable[[str], grpc.aio.Channel] | None = None) -> None:
-        self._node_id = node_id
+    def __init__(
+        self, leadership: LeaderStatus, dial: Callable[[str], grpc.aio.Channel] | None = None
+    ) -> None:
+        self._node_id = leadership.node_id
+        self._terms = TermWatch(leadership)
         self._dial = dial
         self._ca: bytes | None = None
         self._channels: dict[str, grpc.aio.Channel] = {}
@@ -55,25 +62,37 @@ class Forwarder:
             self._channels[address] = dial(address) if dial else open_channel(address, self._ca)
         return self._channels[address]
 
+    async def connect(self, address: str, context: CallContext) -> grpc.aio.Channel:
+        """A connected channel to the leader. Raises LeaderUnreachable."""
+        channel = self.channel(address)
+        if not await _is_connected(channel, min(CONNECT_TIMEOUT_S, context.timeout_s() / 2)):
+            raise LeaderUnreachable
+        return channel
+
     async def forward(
         self, address: str, method: Method, request: Message, context: CallContext
     ) -> bytes:
         """Sends the request once, within the caller's deadline; returns the serialized response.
 
+        The call ends with the term, because a leader whose host is lost never resets it.
+
         Raises:
             LeaderUnreachable, ConnectionLost, ForwardedError.
         """
-        channel = self.channel(address)
-        if not await _is_connected(channel, min(CONNECT_TIMEOUT_S, context.timeout_s() / 2)):
-            raise LeaderUnreachable
-        call: Any = channel.unary_unary(method.path, request_serializer=serialize)
+        grace_s = context.timeout_s() if method.name == _TRANSFER else TERM_GRACE_S
         metadata = forwarded_metadata(context, self._node_id)
+        channel = None
         try:
-            response: bytes = await call(request, timeout=context.timeout_s(), metadata=metadata)
+            async with self._terms.until_change(grace_s):
+                channel = await self.connect(address, context)
+                call: Any = channel.unary_unary(method.path, request_serializer=serialize)
+                response: bytes = await call(
+                    request, timeout=context.timeout_s(), metadata=metadata
+                )
+        except TimeoutError:
+            raise (LeaderUnreachable if channel is None else ConnectionLost) from None
         except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNAVAILABLE and not _has_details(error):
-                raise ConnectionLost from error
-            raise ForwardedError(error) from error
+            raise forwarding_error(error) from error
         return response
 
     async def close(self) -> None:
@@ -82,6 +101,13 @@ class Forwarder:
         self._channels.clear()
         for channel in channels:
             await channel.close()
+
+
+def forwarding_error(error: grpc.aio.AioRpcError) -> ConnectionLost | ForwardedError:
+    """Distinguishes a broken connection from the leader's own error."""
+    if error.code() is grpc.StatusCode.UNAVAILABLE and not _has_details(error):
+        return ConnectionLost()
+    return ForwardedError(error)
 
 
 async def _is_connected(channel: grpc.aio.Channel, timeout: float) -> bool:

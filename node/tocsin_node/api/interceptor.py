@@ -25,9 +25,11 @@ from tocsin_node.api.metadata import (
     DETAILS_KEY,
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
+    TERM_KEY,
     Metadata,
     call_context,
 )
+from tocsin_node.api.relay import Relay
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.access.redaction import redact
 from tocsin_node.service.context import CallContext
@@ -43,7 +45,8 @@ _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of the Tocsin services. The health service passes through unchanged."""
 
-    def __init__(self, router: Router, guard: Guard) -> None:
+    def __init__(self, router: Router, guard: Guard, relay: Relay | None = None) -> None:
+        self._relay = relay
         self._guard = guard
         self._router = router
         self._wrapped: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
@@ -77,7 +80,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             return grpc.unary_stream_rpc_method_handler(serve, None, encode)
         assert handler.stream_stream is not None, f"{method.name}: client streaming is unsupported"
         serve = self._bidirectional(method, handler.stream_stream, parse)
-        return grpc.stream_stream_rpc_method_handler(serve, None, encode)
+        return grpc.stream_stream_rpc_method_handler(serve, None, serialize)
 
     def _unary(self, method: Method, handler: UnaryHandler, parse: Parse) -> Callable[..., Any]:
         async def serve(data: bytes, call: Any) -> Message | bytes:
@@ -124,7 +127,9 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 context = await self._admit(method, call, streaming=True)
                 self._guard.authorize(method, None, context)
                 async with self._guard.stream(method, context):
-                    await handler(_decode_each(parse, frames), context)
+                    relay = self._relay
+                    if relay is None or not await relay.serve(method, frames, call.write, context):
+                        await handler(_decode_each(parse, frames), context)
             except Exception as error:
                 await self._fail(call, error, method)
             call.set_trailing_metadata(self._leader_metadata())
@@ -154,14 +159,18 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         if leader is None:
             return ()
         leader_id, address = leader
-        return (LEADER_ID_KEY, leader_id), (LEADER_ADDRESS_KEY, address)
+        return (
+            (LEADER_ID_KEY, leader_id),
+            (LEADER_ADDRESS_KEY, address),
+            (TERM_KEY, str(self._router.term)),
+        )
 
     def _passed_metadata(self, error: grpc.aio.AioRpcError) -> Metadata:
         """What a refusal of the leader said; who leads it knows better than this node."""
         kept = tuple(
             (key, value)
             for key, value in error.trailing_metadata() or ()
-            if key in (DETAILS_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY)
+            if key in (DETAILS_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY, TERM_KEY)
         )
         said = {key for key, _ in kept}
         return kept + (() if LEADER_ID_KEY in said else self._leader_metadata())

@@ -13,6 +13,8 @@ CLUSTER_ID_KEY = "tocsin-cluster-id"  # of the cluster that the caller means, if
 REQUEST_TIME_KEY = "tocsin-request-time"  # when the caller first sent a request, UTC milliseconds
 LEADER_ID_KEY = "tocsin-leader-id"
 LEADER_ADDRESS_KEY = "tocsin-leader-address"
+TERM_KEY = "tocsin-term"
+RELAY_KEY = "tocsin-relay"  # asks a follower to relay a stream instead of redirecting it
 DETAILS_KEY = "grpc-status-details-bin"
 
 Metadata = tuple[tuple[str, str | bytes], ...]
@@ -35,6 +37,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.authorization = value
         elif key == FORWARDED_KEY:
             context.forwarded = True
+        elif key == RELAY_KEY:
+            context.relay = value == "1"
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
             context.request_time_ms = int(value)
     return context

@@ -26,6 +26,7 @@ class CallContext:
         request_time_ms: when the caller first sent the request, by its own clock; 0 if unknown.
         cluster_id: the cluster the caller expects to reach, if it named one.
         forwarded: the call must not be forwarded again. Any caller can set this.
+        relay: the caller cannot reach the leader, and asks this node to relay the stream.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
         caller, action: who is calling which method; set by the guard.
@@ -37,6 +38,7 @@ class CallContext:
     request_time_ms: int = 0
     cluster_id: str | None = None
     forwarded: bool = False
+    relay: bool = False
     authorization: str = field(default="", repr=False)
     peer: Callable[[], str] = str
     caller: Caller = NOBODY

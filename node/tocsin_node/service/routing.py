@@ -9,7 +9,8 @@ Every call and stream passes `Router.admit` before its request is decoded. A una
     the call was already forwarded ----------------------------> NOT_LEADER
     otherwise -------------------------------------------------> the leader's response, unchanged
 
-Streams are never forwarded. `LeaderStatus` is only a hint: Raft rejects a deposed leader's work.
+Streams are redirected by their handlers, or relayed on request (api/relay.py).
+`LeaderStatus` is only a hint: Raft rejects a deposed leader's work.
 """
 
 from __future__ import annotations
@@ -131,6 +132,10 @@ class Router:
             ) from error
         except ConnectionLost as error:
             raise _interrupted(method, request, leader_id) from error
+
+    @property
+    def term(self) -> int:
+        return self._leadership.term
 
     def leader(self) -> tuple[str, str] | None:
         """The id and API address of the leader, if one is known."""

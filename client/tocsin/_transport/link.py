@@ -1,0 +1,123 @@
+"""One connection to an endpoint, and the calls that wait on it.
+
+A host that loses power or its network sends no TCP reset, so its calls simply get no response. A
+link reports such silence, and can fail all of its calls at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+if TYPE_CHECKING:
+    from tocsin._transport.channel import Stubs
+
+SUSPECT_AFTER = 1.0  # seconds of silence before other nodes are asked who leads
+RECONNECT_AFTER = 2.0  # seconds of failures before the connection is replaced
+
+
+class Superseded(Exception):
+    """The node is silent, and another node leads in a later term."""
+
+
+class Link:
+    """A channel, with what is known about the node at its other end.
+
+    Args:
+        on_silence: runs for as long as any response is overdue; None disables the check.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        address: str,
+        stubs: Stubs,
+        on_silence: Callable[[Link], Coroutine[Any, Any, None]] | None,
+    ) -> None:
+        self.node = node
+        self.address = address
+        self.stubs = stubs
+        self.term = 0  # as last reported on this connection
+        self.calls = 0  # in progress; closing the channel would cancel them
+        self._on_silence = on_silence
+        self._opened = time.monotonic()
+        self._failing_since: float | None = None
+        self._superseded = False
+        self._waits: set[asyncio.Timeout] = set()
+        self._overdue: set[asyncio.Timeout] = set()
+        self._search: asyncio.Task[None] | None = None
+
+    def is_connected(self) -> bool:
+        """Also starts to connect if the channel is idle."""
+        return self._state() is grpc.ChannelConnectivity.READY
+
+    async def connect(self, within: float) -> None:
+        """Waits until the attempt to connect succeeds or fails, for at most `within` seconds."""
+        pending = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
+        deadline = time.monotonic() + within
+        # Polled, because gRPC cannot cancel a wait for a state change.
+        while self._state() in pending and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.003)
+
+    def succeeded(self) -> None:
+        self._failing_since = None
+
+    def failed(self, *, timed_out: bool) -> bool:
+        """Records a failure, and returns whether to replace the connection.
+
+        Behind a load balancer, a new connection is the only way to reach another node.
+        """
+        now = time.monotonic()
+        if self._failing_since is None:
+            self._failing_since = now
+        return now - (self._opened if timed_out else self._failing_since) > RECONNECT_AFTER
+
+    @contextlib.asynccontextmanager
+    async def waiting(self, expected_in: float = 0.0) -> AsyncIterator[None]:
+        """Wraps a wait for the node. Raises Superseded if the link is abandoned meanwhile."""
+        if self._on_silence is None:
+            yield
+            return
+        if self._superseded:
+            raise Superseded
+        loop = asyncio.get_running_loop()
+        wait = asyncio.timeout(None)
+        timer = loop.call_later(expected_in + SUSPECT_AFTER, self._suspect, wait)
+        try:
+            async with wait:
+                self._waits.add(wait)
+                yield
+        except (TimeoutError, asyncio.CancelledError, grpc.aio.AioRpcError) as error:
+            # Interrupting one direction of a stream makes gRPC cancel the other as well.
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                raise asyncio.CancelledError from error
+            if self._superseded:
+                raise Superseded from None
+            raise
+        finally:
+            timer.cancel()
+            self._waits.discard(wait)
+            self._overdue.discard(wait)
+            if self._search is not None and not self._overdue:
+                self._search.cancel()
+                self._search = None
+
+    def abandon(self) -> None:
+        """Ends every present and future wait with Superseded."""
+        self._superseded = True
+        while self._waits:
+            self._waits.pop().reschedule(0)
+
+    def _suspect(self, wait: asyncio.Timeout) -> None:
+        self._overdue.add(wait)
+        if self._search is None and self._on_silence is not None:
+            self._search = asyncio.create_task(self._on_silence(self))
+
+    def _state(self) -> grpc.ChannelConnectivity:
+        return self.stubs.channel.get_state(try_to_connect=True)

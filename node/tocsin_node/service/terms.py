@@ -1,0 +1,56 @@
+"""Interrupts work that depends on a leader once this node no longer follows that leader."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from tocsin_node.service.routing import LeaderStatus
+
+# Polled, because losing the link to the leader raises no Raft event. One timer serves all waiters.
+POLL_S = 0.025
+
+
+class TermWatch:
+    """Watches the term and its leader for as long as something depends on them."""
+
+    def __init__(self, leadership: LeaderStatus) -> None:
+        self._leadership = leadership
+        self._seen: tuple[int, str | None] | None = None
+        self._grace_s: dict[asyncio.Timeout, float] = {}
+        self._ending: dict[asyncio.Timeout, asyncio.TimerHandle] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    @contextlib.asynccontextmanager
+    async def until_change(self, grace_s: float = 0.0) -> AsyncIterator[None]:
+        """Ends the block with TimeoutError `grace_s` after the term or the known leader changes."""
+        self._check()
+        async with asyncio.timeout(None) as timeout:
+            self._grace_s[timeout] = grace_s
+            if self._timer is None:
+                self._poll()
+            try:
+                yield
+            finally:
+                self._grace_s.pop(timeout, None)
+                if timeout in self._ending:
+                    self._ending.pop(timeout).cancel()
+
+    def interrupt(self) -> None:
+        """Ends all current blocks as if the term had changed."""
+        loop = asyncio.get_running_loop()
+        while self._grace_s:
+            timeout, grace_s = self._grace_s.popitem()
+            self._ending[timeout] = loop.call_later(grace_s, timeout.reschedule, 0)
+
+    def _poll(self) -> None:
+        self._check()
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(POLL_S, self._poll) if self._grace_s else None
+
+    def _check(self) -> None:
+        current = (self._leadership.term, self._leadership.leader_id)
+        if current != self._seen:
+            self._seen = current
+            self.interrupt()
