@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast test-hosts mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,11 +24,19 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/mutation $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
 	$(BIN)/python -m pytest $(addprefix tests/,$(FAST_TESTS)) -q $(SIDE_BY_SIDE) $(ARGS)
+
+test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root, iproute2, haproxy
+	rm -rf build/hosts .tools/hosts
+	$(BIN)/python -m hatchling build --target wheel --directory build/hosts
+	$(PYTHON) -m venv --without-pip .tools/hosts
+	$(BIN)/python -m pip --python .tools/hosts/bin/python install --quiet --disable-pip-version-check \
+	  --constraint requirements.lock "$$(echo build/hosts/*.whl)[node]"
+	$(BIN)/python -m pytest tests/hosts $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)

@@ -25,24 +25,27 @@ def main() -> None:
     _cluster.run("failover", _cluster.parser(__doc__, kills=3, jobs=50).parse_args(), measure)
 
 
-async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
+def jobs(count: int) -> list[Job]:
     second = timedelta(seconds=1)
+    return [
+        Job(
+            name=f"failover/job-{number:03}",
+            handler="noop",
+            schedules=(Every(second),),
+            jitter=second,
+            payload=b"{}",
+        )
+        for number in range(count)
+    ]
+
+
+async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
     kills_s: list[float] = []
     async with cluster.client() as client:
         await cluster.leader(client)
         cluster.start_worker(500)
         await cluster.until_workers(client, 1)
-        jobs = [
-            Job(
-                name=f"failover/job-{number:03}",
-                handler="noop",
-                schedules=(Every(second),),
-                jitter=second,
-                payload=b"{}",
-            )
-            for number in range(options.jobs)
-        ]
-        await _load.store(client, jobs)
+        await _load.store(client, jobs(options.jobs))
         for _ in range(options.kills):
             await asyncio.sleep(SETTLE_S)
             leader, _ = await cluster.leader(client)
