@@ -372,14 +372,14 @@ class ProcessExit:
 
     Attributes:
         exit_code: -1 if `signal` ended the process.
-        cpu_ms: user and system time, including descendants that have ended.
+        cpu_duration: user and system time, including descendants that have ended.
         peak_memory_bytes: resident memory of the largest process.
         left_running, killed: descendants that remained or were stopped, as `PID name`.
     """
 
     exit_code: int
     signal: int = 0
-    cpu_ms: int = 0
+    cpu_duration: timedelta = timedelta(0)
     peak_memory_bytes: int = 0
     left_running: tuple[str, ...] = ()
     killed: tuple[str, ...] = ()

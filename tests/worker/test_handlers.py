@@ -156,6 +156,10 @@ from tocsin.worker._session import boottime
 from tocsin.context import Control
 from tocsin.testing import run_handler
 
+class Renewed(Control):
+    def lease_limit(self):
+        return boottime() + 2, 0.0
+
 if __name__ == "__main__":
     context = run_handler(lambda ctx: None).context
     payload = ('{"folder": "%s"}' % sys.argv[1]).encode()
@@ -163,7 +167,7 @@ if __name__ == "__main__":
     work = _process.Work(
         call=call, failure=Retry().failure, context=context, interrupt=False, ends=None
     )
-    _process.run(work, Control(), grace=1, deadline=lambda: boottime() + 2)
+    _process.run(work, Renewed(), grace=1)
 """
 
 

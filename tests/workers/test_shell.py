@@ -17,7 +17,6 @@ import pytest
 import tocsin
 from tocsin.context import Context, Control
 from tocsin.worker._attempt import RESULT_BYTES_MAX
-from tocsin.workers import shell
 from tocsin.workers.shell import Output, create_shell_worker, environment, run_shell
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -184,10 +183,11 @@ def test_a_result_fits_whatever_was_printed(data: bytes) -> None:
     assert 0 < result["output_truncated_bytes"] < len(data)
 
 
-def test_a_child_left_behind_is_killed_and_does_not_hold_up_the_end(tmp_path: Path) -> None:
+def test_a_child_left_behind_can_be_killed_and_does_not_hold_up_the_end(tmp_path: Path) -> None:
     file = tmp_path / "pid"
-    result = _run(f"sleep 1000 & echo $! > {file}; echo done")
+    result = _run(f"sleep 1000 & echo $! > {file}; echo done", background="kill")
     assert result["output"] == "done\n"
+    assert result["killed"] == [f"{int(file.read_text())} sleep"]
     _until(lambda: not _is_alive(int(file.read_text())))
 
 
@@ -260,13 +260,6 @@ def test_an_attempt_that_is_stopped_before_its_command_starts_ends_at_once() -> 
     control.stop(tocsin.LeaseLost("over"))
     with pytest.raises(tocsin.LeaseLost):
         run_shell(_context(control), ShellPayload(command="sleep 1000"))
-
-
-def test_it_works_where_the_kernel_has_no_process_handles(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(shell, "_pidfd", lambda pid: None)
-    assert _run("sleep 0.1; echo done")["output"] == "done\n"
 
 
 def test_nothing_is_left_open() -> None:

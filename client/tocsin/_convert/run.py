@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable
 
 from google.rpc import error_details_pb2, status_pb2
 
-from tocsin._convert.common import from_enum, from_timestamp, optional_time
+from tocsin._convert.common import from_enum, from_timestamp, optional_time, wire_duration
 from tocsin.types import (
     Attempt,
     AttemptDetails,
@@ -98,11 +99,18 @@ def _from_attempt(message: run_pb2.Attempt) -> Attempt:
     )
 
 
+def wire_details(details: AttemptDetails) -> run_pb2.AttemptDetails:
+    fields = dataclasses.asdict(details)
+    if details.process is not None:
+        fields["process"]["cpu_duration"] = wire_duration(details.process.cpu_duration)
+    return run_pb2.AttemptDetails(**fields)
+
+
 def _from_details(message: run_pb2.AttemptDetails) -> AttemptDetails:
     process = ProcessExit(
         exit_code=message.process.exit_code,
         signal=message.process.signal,
-        cpu_ms=message.process.cpu_ms,
+        cpu_duration=message.process.cpu_duration.ToTimedelta(),
         peak_memory_bytes=message.process.peak_memory_bytes,
         left_running=tuple(message.process.left_running),
         killed=tuple(message.process.killed),

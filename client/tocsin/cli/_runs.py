@@ -189,7 +189,7 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         end = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
         memory = f"{process.peak_memory_bytes / 2**20:.1f} MiB"
         fields += [
-            ("process", f"{end}, CPU {process.cpu_ms} ms, peak memory {memory}"),
+            ("process", f"{end}, CPU {shown_elapsed(process.cpu_duration)}, peak memory {memory}"),
             ("left running", ", ".join(process.left_running)),
             ("killed", ", ".join(process.killed)),
         ]

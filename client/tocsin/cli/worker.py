@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,7 +21,13 @@ from tocsin.cli._options import (
 from tocsin.cli._output import Column
 from tocsin.cli._runs import EXIT_NOT_FINISHED
 from tocsin.cli._values import DURATION
-from tocsin.cli._worker_options import check_target, encodable, start_logging, worker_options
+from tocsin.cli._worker_options import (
+    check_target,
+    encodable,
+    secrets_dir_option,
+    start_logging,
+    worker_options,
+)
 from tocsin.cli.worker_http import http_, notify
 from tocsin.errors import Unavailable
 from tocsin.types import WorkerInfo
@@ -50,17 +56,24 @@ def worker() -> None:
 
 @worker.command(short_help="Run the commands of shell jobs on this machine.")
 @worker_options("default", "Maximum concurrent commands.")
+@click.option(
+    "--pass-env",
+    multiple=True,
+    metavar="NAME",
+    help="Also pass this variable of the worker to commands; * is a wildcard.  [repeatable]",
+)
+@click.option(
+    "--allow-user",
+    "allow_users",
+    multiple=True,
+    metavar="NAME",
+    help="Run commands only as these users; needs root.  [repeatable; default: the current user]",
+)
+@secrets_dir_option
 @cluster_options
 @pass_settings
-def shell(
-    settings: Settings,
-    /,
-    *,
-    queues: Sequence[str],
-    slots: int,
-    worker_id: str | None,
-) -> None:
-    """Run the commands of shell jobs on this machine, as the current user, until Ctrl-C.
+def shell(settings: Settings, /, **options: Any) -> None:
+    """Run the commands of shell jobs on this machine until Ctrl-C.
 
     Each command gets TOCSIN_RUN, TOCSIN_IDEMPOTENCY_KEY, TOCSIN_NOMINAL_TIME and
     TOCSIN_FENCING_TOKEN in its environment. Exit code 0 means success. After the first Ctrl-C or
@@ -70,18 +83,19 @@ def shell(
     Examples:
       tocsin worker shell
       tocsin worker shell --queue reports --queue default --slots 2
+      tocsin worker shell --pass-env TZ --pass-env 'LC_*'
     """
+    from tocsin._supervisor.pool import reap_orphans  # noqa: PLC0415 - few commands need it
     from tocsin.workers.shell import create_shell_worker  # noqa: PLC0415 - needs grpc
 
     start_logging()
+    try:
+        runner = create_shell_worker(settings.target, credentials=settings.credentials, **options)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
     check_target(settings)
-    create_shell_worker(
-        settings.target,
-        credentials=settings.credentials,
-        queues=queues,
-        slots=slots,
-        worker_id=worker_id,
-    ).run()
+    reap_orphans()
+    runner.run()
 
 
 worker.add_command(http_)

@@ -9,6 +9,7 @@ server). An unset enum means the stated default. Times are instants, never local
 
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import message as _message
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
@@ -489,7 +490,7 @@ class ProcessExit(_message.Message):
 
     EXIT_CODE_FIELD_NUMBER: _builtins.int
     SIGNAL_FIELD_NUMBER: _builtins.int
-    CPU_MS_FIELD_NUMBER: _builtins.int
+    CPU_DURATION_FIELD_NUMBER: _builtins.int
     PEAK_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     LEFT_RUNNING_FIELD_NUMBER: _builtins.int
     KILLED_FIELD_NUMBER: _builtins.int
@@ -497,10 +498,12 @@ class ProcessExit(_message.Message):
     """0..255, or -1 if a signal ended the process."""
     signal: _builtins.int
     """The signal that ended it, or 0."""
-    cpu_ms: _builtins.int
-    """User and system time, including descendants that have ended."""
     peak_memory_bytes: _builtins.int
     """Peak resident memory of the largest process."""
+    @_builtins.property
+    def cpu_duration(self) -> _duration_pb2.Duration:
+        """User and system time, including descendants that have ended."""
+
     @_builtins.property
     def left_running(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Descendants that were still running at the end, as `PID name`; at most 20 are named."""
@@ -514,14 +517,14 @@ class ProcessExit(_message.Message):
         *,
         exit_code: _builtins.int = ...,
         signal: _builtins.int = ...,
-        cpu_ms: _builtins.int = ...,
+        cpu_duration: _duration_pb2.Duration | None = ...,
         peak_memory_bytes: _builtins.int = ...,
         left_running: _abc.Iterable[_builtins.str] | None = ...,
         killed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cpu_duration", b"cpu_duration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_ms", b"cpu_ms", "exit_code", b"exit_code", "killed", b"killed", "left_running", b"left_running", "peak_memory_bytes", b"peak_memory_bytes", "signal", b"signal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_duration", b"cpu_duration", "exit_code", b"exit_code", "killed", b"killed", "left_running", b"left_running", "peak_memory_bytes", b"peak_memory_bytes", "signal", b"signal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,25 +14,28 @@ import inspect
 import json
 import logging
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from tocsin import _convert
+from tocsin._convert.run import wire_details
 from tocsin.context import Context, Control, enter, partly
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
+from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
-from tocsin.worker import _process
+from tocsin.worker import _output, _process
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Key
 from tocsin.worker._session import Ended, Item, Report, boottime, wire_lease
-from tocsin.worker._text import encodable, text_of
+from tocsin.worker._text import encodable, loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")
 
-RESULT_BYTES_MAX = 16 * 1024
+RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
+STOP_LEAD_SHARE = 1 / 6  # of a lease: the most by which SIGTERM precedes its deadline
 TIMEOUT_MAX = 31 * 86_400.0  # seconds; a deadline is a date
 ERROR_KIND_MAX = 128  # characters
 ERROR_MESSAGE_MAX = 4096  # characters; head and tail are kept
@@ -141,10 +144,16 @@ class Handler:
                 f"handler {self.name!r} is async and is cancelled on its event loop; "
                 "executor='process' and interrupt=True apply only to plain functions"
             )
+        if not _process.is_top_level(self.function):
+            self.check_importable()
+
+    def check_importable(self) -> None:
+        """Raises ValueError if the handler's process could not find its function."""
         if self.in_process and not _process.is_importable(self.function):
             raise ValueError(
                 f"handler {self.name!r} cannot be imported by another process: executor='process' "
-                "needs a function at the top level of a module"
+                "needs a function at the top level of a module, with @worker.handler as its "
+                "outermost decorator"
             )
 
 
@@ -179,7 +188,7 @@ class Attempt(Control):
 
     __slots__ = (
         *("__weakref__", "_clock", "_handler", "_host", "_job_uid", "_lease", "_payload"),
-        *("_terms", "_timeout_time", "name"),
+        *("_details", "_terms", "_timeout_time", "name"),
     )
 
     def __init__(self, assigned: Assigned, handler: Handler | None, host: Host) -> None:
@@ -187,6 +196,7 @@ class Attempt(Control):
         self.progress = 0.0
         self._cause = None
         self._callbacks = ()
+        self._details: AttemptDetails | None = None
         lease, self._terms, self._payload, self._job_uid = assigned
         self._lease = lease
         self.name = lease.key[0]
@@ -212,6 +222,17 @@ class Attempt(Control):
         if now >= self._timeout_time:
             return TimedOut("the attempt timed out")
         return None
+
+    def lease_limit(self) -> tuple[float, float]:
+        if self._clock is not boottime:  # other processes cannot read the test kit's clock
+            return super().lease_limit()
+        lease = self._lease
+        # Read before the deadline, which the session's thread sets before it confirms a lease.
+        lead = lease.duration * STOP_LEAD_SHARE if lease.confirmed else 0.0
+        return lease.deadline, lead
+
+    def record(self, details: AttemptDetails) -> None:
+        self._details = details
 
     def field(self, name: str) -> object:
         if name in FIELDS:
@@ -246,7 +267,10 @@ class Attempt(Control):
         except BaseException as error:
             self.end(self.from_error(error))
         else:
-            self.end(result)
+            if handler.in_process:
+                self.end(self._with_details(Item(lease=wire_lease(self._lease), result=result)))
+            else:
+                self.end(result)
 
     def _on_thread(self, handler: Handler) -> bytes:
         context = self.context()
@@ -270,12 +294,7 @@ class Attempt(Control):
             interrupt=handler.interrupt,
             ends=self._timeout_time if is_real else None,
         )
-        return _process.run(
-            work,
-            self,
-            grace=handler.grace,
-            deadline=(lambda: self._lease.deadline) if is_real else None,
-        )
+        return _process.run(work, self, grace=handler.grace)
 
     # Async ones, as the runner sees them
 
@@ -375,11 +394,34 @@ class Attempt(Control):
         this worker, which renews its lease, until the attempt timeout.
         """
         try:
-            return self._from_error(error)
+            return self._with_details(self._from_error(error))
         except BaseException:
             with contextlib.suppress(Exception):
                 log.exception("%s: could not format the handler's exception", self.name)
             return self.failed(UNREPORTABLE, _process.UNREPORTABLE_MESSAGE, retryable=True)
+
+    def _with_details(self, item: Item) -> Item:
+        if self._details is not None:
+            item.details.CopyFrom(wire_details(self._details))
+        return item
+
+    def _log_failure(self, what: str, error: BaseException) -> None:
+        """Logs an exception, and keeps its traceback unless the failure was deliberate."""
+        if not isinstance(error, AttemptFailed):
+            self.record(replace(self._details or AttemptDetails(), traceback=traceback_of(error)))
+        trace = self._details.traceback if self._details else ""
+        if not log.isEnabledFor(logging.WARNING):
+            return
+        # Error trackers read exc_info; formatters print exc_text, which is escaped, in its place.
+        info = (
+            None if isinstance(error, AttemptFailed) else (type(error), error, error.__traceback__)
+        )
+        arguments = (self.name, self._lease.attempt, what, loggable(_shortened(text_of(error))))
+        record = log.makeRecord(
+            log.name, logging.WARNING, __file__, 0, "%s: attempt %d %s: %s", arguments, info
+        )
+        record.exc_text = trace and f"    {loggable(trace)}"
+        log.handle(record)
 
     def _from_error(self, error: BaseException) -> Item:
         run, attempt = self.name, self._lease.attempt
@@ -389,16 +431,10 @@ class Attempt(Control):
         if isinstance(error, ControlFlow):
             cause = error
         elif cause is not None and not isinstance(error, asyncio.CancelledError):
-            log.warning("%s: the handler raised an exception while stopping", run, exc_info=error)
+            self._log_failure("raised an exception while stopping", error)
         if cause is not None:
             return self._from_stop(cause)
-        if not isinstance(error, AttemptFailed):
-            log.warning("%s: attempt %d failed", run, attempt, exc_info=error)
-        elif notes := getattr(error, "__notes__", None):  # of the process where it was raised
-            told = "\n".join(map(text_of, notes)).rstrip()
-            log.warning("%s: attempt %d failed\n%s", run, attempt, told)
-        else:
-            log.warning("%s: attempt %d: %s", run, attempt, text_of(error))
+        self._log_failure("failed", error)
         retry = Retry() if self._handler is None else self._handler.retry
         failed = retry.failure(error, attempt)
         return self.failed(
@@ -410,7 +446,7 @@ class Attempt(Control):
 
     def _from_stop(self, cause: ControlFlow) -> Item:
         message = text_of(cause)
-        log.info("%s: attempt %d stopped: %s", self.name, self._lease.attempt, message)
+        log.info("%s: attempt %d stopped: %s", self.name, self._lease.attempt, loggable(message))
         if isinstance(cause, Cancelled):
             return Item(lease=wire_lease(self._lease), cancelled=True)
         if isinstance(cause, TimedOut):

@@ -1,26 +1,27 @@
 """Handlers in processes of their own, for work that holds the interpreter or must be killed.
 
-    worker process   thread of the attempt ── stop, deadline ──▶ child: main thread runs the handler
-                                           ◀── progress, checkpoints, how it ended ──
+    worker ── stop requests ──▶ child: the main thread runs the handler
+           ◀── progress, checkpoints, outcome ──
 
-A child is spawned for each attempt, never forked: it imports the handler's module anew. It is told
-to stop and killed when its grace is over; at once when its lease is lost, since then no time is
-left. It ends itself when its lease runs out by its own clock, or the worker is gone: a frozen or
-killed worker must not leave it at work.
+The supervisor starts a new interpreter for each attempt, which imports the handler's module as
+multiprocessing's "spawn" does. The supervisor also enforces the grace period and the lease.
 """
 
 from __future__ import annotations
 
 import concurrent.futures
 import contextlib
+import functools
+import inspect
 import multiprocessing
+import multiprocessing.spawn
 import os
 import pickle
 import select
-import signal
+import socket
+import subprocess
+import sys
 import threading
-import time
-import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -28,17 +29,25 @@ from multiprocessing.connection import Connection
 from typing import Any, cast
 
 from tocsin import errors
+from tocsin._platform.clock import boottime
+from tocsin._supervisor.protocol import Command
+from tocsin._supervisor.run import Ended, supervise
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
+from tocsin.types import AttemptDetails
 from tocsin.worker._interrupt import Interrupt
-from tocsin.worker._session import boottime
-from tocsin.worker._text import text_of
+from tocsin.worker._output import Output
+from tocsin.worker._text import text_of, traceback_of
 
-POLL = 0.1  # seconds between two looks at whether the attempt is to stop
 PROCESS_DIED = "process-died"
 UNREPORTABLE = "unreportable"
 UNREPORTABLE_MESSAGE = "the handler failed with an exception that could not be formatted"
-EXIT_ALONE = 70  # exit code of a child that ended itself, because nobody speaks for it any more
+_BOOTSTRAP = (
+    "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
+    "from tocsin.worker._process import main; main()"
+)
+
+importing = threading.Event()  # set in a child while it imports the worker's program
 
 Call = Callable[[Context], bytes]
 
@@ -70,88 +79,95 @@ def is_importable(function: Callable[..., Any]) -> bool:
     return True
 
 
-def run(
-    work: Work,
-    control: Control,
-    *,
-    grace: float,
-    deadline: Callable[[], float] | None,
-) -> bytes:
-    """Runs work in a child, on the calling thread, until it has ended one way or another.
+def is_top_level(function: Callable[..., Any]) -> bool:
+    """Whether the function will be importable once its decorators have returned."""
+    return inspect.isfunction(function) and function.__qualname__.isidentifier()
+
+
+def run(work: Work, control: Control, *, grace: float) -> bytes:
+    """Runs work in a child and returns the encoded result, blocking the calling thread.
 
     Args:
-        grace: seconds from being told to stop to being killed.
-        deadline: when the lease must be taken for lost, on `boottime`, as known now; None: the
-            worker's clock is not that of the machine, so the child does not watch it.
-
-    Returns:
-        The encoded result.
+        grace: seconds from the stop request to SIGKILL.
 
     Raises:
         ControlFlow: it was stopped.
         AttemptFailed: anything else.
     """
-    spawn = multiprocessing.get_context("spawn")
-    parent, child = spawn.Pipe()
+    output = Output()
+    ended, outcome = _run_child(work, control, grace, output)
+    process = ended.process
+    if "result" in outcome and ended.interrupted is None:
+        control.record(AttemptDetails(process=process))
+        return cast("bytes", outcome["result"][0])
+    details = output.details(process)
+    if "failed" in outcome and ended.interrupted is None:
+        *failure, trace = outcome["failed"]
+        control.record(replace(details, traceback=trace))
+        raise _failed(*failure)
+    control.record(details)
+    if cause := control.stopped() or ended.interrupted:
+        raise cause
+    if "stopped" in outcome:
+        raise _cause(*outcome["stopped"])
+    how = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
+    raise AttemptFailed(f"the handler's process ended with {how}", kind=PROCESS_DIED)
+
+
+def _run_child(
+    work: Work, control: Control, grace: float, output: Output
+) -> tuple[Ended, dict[str, Any]]:
+    """Returns how the child ended, and its final message by kind."""
+    preparation = multiprocessing.spawn.get_preparation_data(f"tocsin-{work.context.run}")
+    preparation["authkey"] = bytes(preparation["authkey"])
     # A control belongs to its process; the child makes its own.
     sent = replace(work, context=replace(work.context, control=cast("Control", None)))
-    name = f"tocsin-{work.context.run}"
-    process = spawn.Process(target=_main, args=(sent, child), name=name, daemon=True)
-    try:
-        process.start()
-        child.close()
-        return _attend(parent, process, control, grace, deadline)
-    finally:
-        child.close()
-        if process.pid is not None:
-            process.kill()
-            process.join()
-            process.close()
-        parent.close()
-
-
-def _attend(
-    pipe: Connection,
-    process: Any,
-    control: Control,
-    grace: float,
-    deadline: Callable[[], float] | None,
-) -> bytes:
-    told: ControlFlow | None = None
-    told_deadline = 0.0
-    kill_time = float("inf")
-    while True:
-        cause = control.stopped()
-        if cause is not None and cause is not told:
-            told = cause
-            kill_time = time.monotonic() + (0.0 if isinstance(cause, LeaseLost) else grace)
-            _send(pipe, ("stop", type(cause).__name__, str(cause)))
-        if told is not None and time.monotonic() >= kill_time:
-            raise told
-        if deadline is not None and (now_known := deadline()) != told_deadline:
-            told_deadline = now_known
-            _send(pipe, ("deadline", now_known))
-        if not pipe.poll(POLL):
-            continue
+    stdin = b"".join(map(pickle.dumps, (sys.path, preparation, sent)))
+    flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
+    argv = [os.fsdecode(multiprocessing.spawn.get_executable()), *flags, "-Pu", "-c", _BOOTSTRAP]
+    command = Command(
+        argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True
+    )
+    outcome: dict[str, Any] = {}
+    ours, theirs = socket.socketpair()
+    ours.setblocking(True)
+    theirs.setblocking(True)
+    with theirs, Connection(ours.detach()) as pipe:
+        listener = threading.Thread(target=_listen, args=(pipe, control, outcome), daemon=True)
+        listener.start()
         try:
-            message = pipe.recv()
-        except (EOFError, OSError):
-            process.join(grace)
-            code = process.exitcode
-            how = f"signal {-code}" if code is not None and code < 0 else f"exit code {code}"
-            text = f"the handler's process ended with {how}"
-            raise AttemptFailed(text, kind=PROCESS_DIED) from None
-        if message[0] == "progress":
-            control.progress = message[1]
-        elif message[0] == "checkpoint":
-            _save(pipe, control, *message[1:])
-        elif message[0] == "result":
-            result: bytes = message[1]
-            return result
-        elif message[0] == "stopped":
-            raise told or _cause(*message[1:])
-        else:
-            raise _failed(*message[1:])
+            ended = supervise(
+                command,
+                control,
+                [functools.partial(_relay, output, file) for file in (1, 2)],
+                stdin=stdin,
+                files=[theirs.fileno()],
+                on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
+            )
+        finally:
+            theirs.shutdown(socket.SHUT_WR)  # processes that the child forked may still hold it
+            listener.join()
+    return ended, outcome
+
+
+def _relay(output: Output, file: int, chunk: bytes) -> None:
+    """Keeps a chunk of the child's output, and copies it to the worker's stdout or stderr."""
+    output.add(chunk)
+    with contextlib.suppress(OSError):
+        while chunk:
+            chunk = chunk[os.write(file, chunk) :]
+
+
+def _listen(pipe: Connection, control: Control, outcome: dict[str, Any]) -> None:
+    with contextlib.suppress(EOFError, OSError):
+        while True:
+            kind, *values = pipe.recv()
+            if kind == "progress":
+                control.progress = values[0]
+            elif kind == "checkpoint":
+                _save(pipe, control, *values)
+            else:
+                outcome[kind] = values
 
 
 def _save(pipe: Connection, control: Control, number: int, data: bytes) -> None:
@@ -163,13 +179,9 @@ def _save(pipe: Connection, control: Control, number: int, data: bytes) -> None:
     control.save(data).add_done_callback(saved)
 
 
-def _failed(
-    kind: str, message: str, retryable: bool, retry_after: float | None, told: str
-) -> AttemptFailed:
+def _failed(kind: str, message: str, retryable: bool, retry_after: float | None) -> AttemptFailed:
     after = None if retry_after is None else timedelta(seconds=retry_after)
-    error = AttemptFailed(message, kind=kind, retryable=retryable, retry_after=after)
-    error.add_note(told)
-    return error
+    return AttemptFailed(message, kind=kind, retryable=retryable, retry_after=after)
 
 
 def _cause(name: str, message: str) -> ControlFlow:
@@ -194,8 +206,22 @@ def _send(pipe: Connection, message: tuple[Any, ...]) -> None:
 # -- in the child ----------------------------------------------------------------------------------
 
 
-def _main(work: Work, pipe: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the worker, which says what to do
+def main() -> None:
+    """The child's entry point. Its work is on stdin, and its last argument is the socket."""
+    pipe = Connection(int(sys.argv[-1]))
+    os.set_inheritable(pipe.fileno(), False)
+    importing.set()
+    multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
+    work = pickle.load(sys.stdin.buffer)  # noqa: S301 - as above
+    importing.clear()
+    _call(work, pipe)
+    # Threads and pools that the handler left open must not keep the attempt running.
+    for child in multiprocessing.active_children():
+        child.kill()
+    os._exit(0)
+
+
+def _call(work: Work, pipe: Connection) -> None:
     control = _ChildControl(pipe, work.ends)
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
@@ -216,9 +242,9 @@ def _main(work: Work, pipe: Connection) -> None:
 
 
 def _told(work: Work, error: BaseException) -> tuple[str, str, bool, float | None, str]:
-    """What the worker is told of an error: the arguments of `_failed`. Never raises."""
+    """The arguments of `_failed`, followed by the traceback. Never raises."""
     try:
-        trace = "".join(traceback.format_exception(error))
+        trace = traceback_of(error)
         failed = work.failure(error)
         after = None if failed.retry_after is None else failed.retry_after.total_seconds()
         return text_of(failed.kind), text_of(failed), bool(failed.retryable), after, trace
@@ -234,7 +260,6 @@ class _ChildControl(Control):
         self._ends = ends
         self._send_lock = threading.Lock()
         self._saves: dict[int, concurrent.futures.Future[None]] = {}
-        self._deadline = float("inf")
         super().__init__()
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -251,23 +276,15 @@ class _ChildControl(Control):
             self._pipe.send(message)
 
     def listen(self) -> None:
-        """Takes in what the worker says, until there is no worker, or no lease."""
-        while True:
-            try:
-                wait = POLL
-                while self._pipe.poll(wait):  # all that has come, before anything is judged old
-                    self._take(self._pipe.recv())
-                    wait = 0.0
-            except (EOFError, OSError):
-                os._exit(EXIT_ALONE)  # the worker is gone
-            if boottime() >= self._deadline:
-                os._exit(EXIT_ALONE)
+        """Handles the worker's messages until the worker is gone."""
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                self._take(self._pipe.recv())
+        os._exit(1)  # in case the monitor was killed together with the worker
 
     def _take(self, message: tuple[Any, ...]) -> None:
         if message[0] == "stop":
             self.stop(_cause(*message[1:]))
-        elif message[0] == "deadline":
-            self._deadline = message[1]
         elif message[0] == "saved":
             self._saved(*message[1:])
 

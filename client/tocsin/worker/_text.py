@@ -6,6 +6,10 @@ the text of an error about that file. Nothing here raises, whatever it is given.
 
 from __future__ import annotations
 
+import traceback
+
+TRACEBACK_BYTES_MAX = 12 * 1024
+
 
 def encodable(text: str) -> str:
     """The text, with lone surrogates written as `\\udce9`."""
@@ -20,3 +24,29 @@ def text_of(value: object) -> str:
         return encodable(
             f"(no text: str() of {type(value).__qualname__} raised {type(error).__qualname__})"
         )
+
+
+def traceback_of(error: BaseException) -> str:
+    """An exception's traceback from the handler's frame on, without its middle if it is long."""
+    frames = error.__traceback__
+    try:
+        while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
+            frames = frames.tb_next
+        data = encodable("".join(traceback.format_exception(type(error), error, frames))).encode()
+    except BaseException:  # formatting runs the user's code
+        return ""
+    if (excess := len(data) - TRACEBACK_BYTES_MAX) > 0:
+        half = TRACEBACK_BYTES_MAX // 2
+        data = b"%b\n[... %d bytes left out ...]\n%b" % (data[:half], excess, data[-half:])
+    return data.decode(errors="ignore")
+
+
+def loggable(text: str) -> str:
+    """Escapes control characters and indents further lines, so the text cannot forge a log line."""
+    return "".join(map(_escaped, text.rstrip("\n")))
+
+
+def _escaped(char: str) -> str:
+    if char == "\n":
+        return "\n    "
+    return char if char.isprintable() else char.encode("unicode_escape").decode()

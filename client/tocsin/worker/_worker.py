@@ -30,6 +30,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.errors import ConfigError
+from tocsin.worker import _process, _signals
 from tocsin.worker._assigned import Assigned, Terms
 from tocsin.worker._attempt import (
     HANDLER_MISSING,
@@ -113,7 +114,7 @@ class Worker:
     @overload
     def handler(
         self,
-        function: None = None,
+        function: str | None = None,
         /,
         *,
         name: str | None = None,
@@ -126,12 +127,16 @@ class Worker:
     ) -> Callable[[_F], _F]: ...
 
     def handler(
-        self, function: _F | None = None, /, *, name: str | None = None, **options: Any
+        self, function: _F | str | None = None, /, *, name: str | None = None, **options: Any
     ) -> _F | Callable[[_F], _F]:
         """Decorator: makes a function the handler of its own name, or of `name`.
 
-        Options as for `add_handler`.
+        The name can also be the first argument. Options as for `add_handler`.
         """
+        if isinstance(function, str):
+            if name is not None:
+                raise TypeError(f"the handler has two names: {function!r} and {name!r}")
+            name, function = function, None
 
         def add(function: _F) -> _F:
             self.add_handler(name or function.__name__, function, **options)
@@ -166,6 +171,8 @@ class Worker:
             grace: how long the process of an attempt that was told to stop may go on before it is
                 killed. One that has lost its lease is killed at once.
         """
+        if not callable(function):
+            raise TypeError(f"handler {name!r} must be a function, got {function!r}")
         if not _HANDLER_NAME.fullmatch(name):
             raise ValueError(
                 f"{name!r} is not a valid handler name: use 1 to 128 characters from A-Za-z0-9._:-"
@@ -231,7 +238,8 @@ class Worker:
         drainer = asyncio.create_task(self._drain_on(stop)) if stop is not None else None
         thread.start()
         try:
-            await asyncio.shield(finished)
+            with _signals.reset_in_children():
+                await asyncio.shield(finished)
         except asyncio.CancelledError:
             session.abort()
             await finished
@@ -264,6 +272,13 @@ class Worker:
             raise RuntimeError("this worker is already running")
         if not self._handlers:
             raise RuntimeError("this worker has no handlers: add one before starting it")
+        if _process.importing.is_set():
+            raise RuntimeError(
+                "a handler's process imports this program: start the worker under "
+                "`if __name__ == '__main__':`"
+            )
+        for handler in self._handlers.values():
+            handler.check_importable()
         self._loop = asyncio.get_running_loop()
         self._setting = setting or Setting(clock=self._clock)
         clock = self._setting.clock
@@ -283,7 +298,7 @@ class Worker:
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         quiet_poller(loop)
-        signals = (signal.SIGTERM, signal.SIGINT)
+        signals = _signals.SIGNALS
         received: list[int] = []
 
         def on_signal(number: int) -> None:

@@ -1,0 +1,78 @@
+"""The output of an attempt's processes. Every chunk passes through `Output.add`, after masking."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from tocsin.types import AttemptDetails, ProcessExit
+
+RESULT_BYTES_MAX = 16 * 1024
+HEAD_BYTES = RESULT_BYTES_MAX // 2
+TAIL_BYTES = RESULT_BYTES_MAX // 2
+
+
+class Output:
+    """The head and the tail of what was printed, in bounded memory."""
+
+    def __init__(self, head_bytes: int = HEAD_BYTES, tail_bytes: int = TAIL_BYTES) -> None:
+        self.size = 0
+        self._head = bytearray()
+        self._tail = bytearray()
+        self._head_bytes = head_bytes
+        self._tail_bytes = tail_bytes
+
+    def add(self, data: bytes) -> None:
+        self.size += len(data)
+        room = self._head_bytes - len(self._head)
+        if room > 0:
+            self._head += data[:room]
+            data = data[room:]
+        self._tail += data
+        if len(self._tail) > self._tail_bytes:
+            del self._tail[: -self._tail_bytes]
+
+    def tail(self, limit: int) -> str:
+        """The last bytes as text, with any cut marked."""
+        kept = bytes(self._tail[-limit:])
+        if len(kept) < limit and self.size == len(self._head) + len(self._tail):
+            kept = bytes(self._head[-(limit - len(kept)) :]) + kept
+        text = kept.decode("utf-8", "replace").strip()
+        left_out = self.size - len(kept)
+        return f"[... {left_out} bytes left out ...]\n{text}" if left_out else text
+
+    def details(self, process: ProcessExit | None) -> AttemptDetails:
+        """What is stored of an attempt that did not succeed."""
+        text, left_out = self._text(len(self._head), len(self._tail))
+        return AttemptDetails(output=text, output_truncated_bytes=left_out, process=process)
+
+    def result(self, *, exit_code: int, **facts: object) -> dict[str, Any]:
+        """What is returned of a command, cut so that it fits into a result as JSON.
+
+        Text may grow sixfold in JSON, so ever less is kept until it fits.
+        """
+        head, tail = len(self._head), len(self._tail)
+        while True:
+            text, left_out = self._text(head, tail)
+            result = {
+                "exit_code": exit_code,
+                "output": text,
+                "output_truncated_bytes": left_out,
+                **facts,
+            }
+            size = len(json.dumps(result, ensure_ascii=False).encode())
+            if size <= RESULT_BYTES_MAX:
+                return result
+            excess = max(64, (size - RESULT_BYTES_MAX) // 6)
+            cut = min(head, excess // 2 + 1)
+            head, tail = head - cut, max(0, tail - (excess - cut))
+
+    def _text(self, head: int, tail: int) -> tuple[str, int]:
+        kept_head = bytes(self._head[:head])
+        kept_tail = bytes(self._tail[len(self._tail) - tail :])
+        left_out = self.size - len(kept_head) - len(kept_tail)
+        if not left_out:
+            return (kept_head + kept_tail).decode("utf-8", "replace"), 0
+        first = kept_head.decode("utf-8", "replace")
+        last = kept_tail.decode("utf-8", "replace")
+        return f"{first}\n[... {left_out} bytes left out ...]\n{last}", left_out

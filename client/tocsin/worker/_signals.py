@@ -1,0 +1,51 @@
+"""Keeps the worker's signal handlers out of processes that a handler forks.
+
+A forked child shares asyncio's wakeup socket. Without a reset, the SIGTERM that a process pool
+sends to its child would drain the worker and leave the child running.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import threading
+from collections.abc import Iterator
+
+SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+_serving: list[None] = []  # one item for each worker that is serving in this process
+_forking = threading.local()
+
+
+@contextlib.contextmanager
+def reset_in_children() -> Iterator[None]:
+    _serving.append(None)
+    try:
+        yield
+    finally:
+        del _serving[-1:]
+
+
+def _block() -> None:
+    """A signal can arrive before the child has run any Python code."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS) if _serving else None
+
+
+def _unblock() -> None:
+    if _forking.mask is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
+def _reset() -> None:
+    if _serving:
+        _serving.clear()
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        # Ctrl-C reaches the whole process group, but a draining worker lets its handlers finish.
+        signal.signal(signal.SIGINT, lambda *_: None)
+    _unblock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_reset)
