@@ -18,7 +18,7 @@ def play(seed):
 MUTATIONS = (
     Mutation(
         "a job that waits for a change fires",
-        occurrences.fire_job,
+        occurrences.fire_all,
         "state.wide_active and bulk.holding(state, job) is not None",
         "False",
     ),

@@ -53,7 +53,7 @@ DEFINITIONS_KEPT = 4_096  # that were written lately
 
 # What the definitions of many jobs have in common, but for what may be changed after it was given.
 _COMMON = (
-    *("after", "queue", "handler", "content_type", "overlap_policy", "misfire_policy"),
+    *("queue", "handler", "after", "content_type", "overlap_policy", "misfire_policy"),
     *("catchup_limit", "max_runs", "max_concurrent_runs", "concurrency_key"),
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline"),
@@ -103,9 +103,23 @@ def _definition(schedules: tuple[Schedule, ...], common: tuple[Any, ...]) -> byt
     Args:
         common: values of `_COMMON`.
     """
-    values = dict(zip(_COMMON, common, strict=True))
+    message = job_pb2.Job.FromString(_schedules(schedules) + _policies(common[2:]))
+    for name, value in zip(_COMMON, common[:2], strict=False):
+        if value is not None:
+            _set(message, name, value)
+    return message.SerializeToString(deterministic=True)
+
+
+@functools.lru_cache(maxsize=DEFINITIONS_KEPT)
+def _schedules(schedules: tuple[Schedule, ...]) -> bytes:
+    return job_pb2.Job(schedules=[to_schedule(each) for each in schedules]).SerializeToString()
+
+
+@functools.lru_cache(maxsize=DEFINITIONS_KEPT)
+def _policies(policies: tuple[Any, ...]) -> bytes:
+    """The fields of `_COMMON` after queue and handler, which even dissimilar jobs tend to share."""
+    values = dict(zip(_COMMON[2:], policies, strict=True))
     message = job_pb2.Job(
-        schedules=[to_schedule(schedule) for schedule in schedules],
         after=[_to_after(after) for after in values.pop("after")],
         overlap_policy=to_enum(job_pb2.OverlapPolicy, values.pop("overlap_policy")),
         misfire_policy=to_enum(job_pb2.MisfirePolicy, values.pop("misfire_policy")),

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.descriptor import EnumDescriptor
 from google.protobuf.message import Message
+from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.errors import (
@@ -61,6 +62,8 @@ ERROR_KIND_CHARS_MAX = 128
 CONTENT_TYPE_CHARS_MAX = 128
 BACKOFF_MS_MAX = 31 * DAY_MS
 PERMILLE = 1_000
+CACHED_BYTES_MAX = 8_192  # of a cached definition; unknown fields can make one large
+CACHED_MAX = 5_000  # policies, and schedule lists, in a `SpecReader`
 CONCURRENCY_KEY = re.compile(r"[A-Za-z0-9._:-]{1,63}")
 CONTENT_TYPE = re.compile(r"[!-~]+(?: [!-~]+)*")
 
@@ -203,6 +206,55 @@ def job_spec(
         max_concurrent_per_key=_per_key(job, f"{field}.max_concurrent_per_key", faults),
         notify=_notify(job, field, faults),
     )
+
+
+class SpecReader:
+    """`job_spec` for many jobs: validates each set of policies and of schedules only once.
+
+    The fields in `_OWN` are checked for every job. A rule that relates one of them to another field
+    must keep such jobs out of the cache, as `read` does for subscriptions and calendars.
+    """
+
+    _OWN = ("name", "etag", "payload", "handler", "queue", "labels", "schedules")
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._policies: dict[bytes, JobSpec] = {}
+        self._schedules: dict[tuple[bytes, ...], tuple[Schedule, ...]] = {}
+
+    def read(self, job: job_pb2.Job, faults: Violations, field: str) -> JobSpec:
+        """The definition without its payload; meaningless once `faults` has grown."""
+        rest: Message = job_pb2.Job()
+        rest.CopyFrom(job)
+        for name in self._OWN:
+            rest.ClearField(name)
+        key = rest.SerializeToString()
+        when = tuple([each.SerializeToString() for each in job.schedules[: SCHEDULES_MAX + 1]])
+        base, known = self._policies.get(key), self._schedules.get(when)
+        handler, queue = job.handler, job.queue or "default"
+        if (
+            base is not None
+            and HANDLER.fullmatch(handler)
+            and NAME_PART.fullmatch(queue)
+            and len(job.payload) <= self._config.limits.payload_bytes
+        ):
+            spec = replace(
+                base,
+                handler=handler,
+                queue=queue,
+                schedules=known or schedules(job.schedules, f"{field}.schedules", faults),
+                labels=_labels(job.labels, f"{field}.labels", faults),
+            )
+        else:
+            spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
+        valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX
+        if (base is None or known is None) and valid and not (spec.exclusions or spec.notify):
+            for cache in (self._policies, self._schedules):
+                if len(cache) >= CACHED_MAX:
+                    cache.clear()
+            self._policies.setdefault(key, spec)
+            self._schedules.setdefault(when, spec.schedules)
+        return spec
 
 
 def exclusions(
@@ -506,12 +558,13 @@ def _labels(
     if len(labels) > LABELS_MAX:
         faults.add(field, f"got {len(labels)} labels, allowed: at most {LABELS_MAX}")
         return ()
-    found = sorted(labels.items())
+    found = [(key, labels[key]) for key in sorted(labels)]
     for key, value in found:
         if (
             not 1 <= len(key) <= LABEL_CHARS_MAX
             or not key.isprintable()
-            or any(sign in key for sign in " =")
+            or " " in key
+            or "=" in key
         ):
             allowed = f"1 to {LABEL_CHARS_MAX} printable characters without spaces or ="
             faults.expected(f"{field} key", key, allowed)

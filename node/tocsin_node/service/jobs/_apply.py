@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.admission.jobs import CACHED_BYTES_MAX, SpecReader
 from tocsin_node.config import Config
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
@@ -64,7 +65,7 @@ class Reader:
     """Reads definitions; many of them are of one shape: alike but for their names and payloads."""
 
     def __init__(self, config: Config) -> None:
-        self._config = config
+        self._specs = SpecReader(config)
         self._payload_bytes_max = config.limits.payload_bytes
         self._known: dict[bytes, JobSpec] = {}
 
@@ -146,10 +147,11 @@ class Reader:
         self, job: job_pb2.Job, written: bytes, field: str, faults: Violations
     ) -> JobSpec:
         before = len(faults.found)
-        spec = admission.job_spec(job, faults, self._config, field=field)
-        shape = replace(spec, payload=b"")
+        shape = self._specs.read(job, faults, field)
+        if len(written) > CACHED_BYTES_MAX:
+            return shape
         # Calendars and watched jobs are named relative to the job's namespace.
-        if len(faults.found) == before and not spec.exclusions and spec.notify is None:
+        if len(faults.found) == before and not shape.exclusions and shape.notify is None:
             if len(self._known) >= SHAPES_MAX:
                 self._known.clear()
             self._known[written] = shape

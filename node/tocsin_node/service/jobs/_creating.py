@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.command import CreateJobs, RequestKey, encode_definition
-from tocsin_node.core.model import JobSpec
+from tocsin_node.core.model import JobSpec, Schedule
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import zones_of
 from tocsin_node.planning import planner
@@ -42,20 +42,17 @@ class Wanted(NamedTuple):
         return replace(self.shape, payload=self.payload) if self.payload else self.shape
 
 
-class _Shape(NamedTuple):
-    """What is kept of a shape, which is among it so that no other object comes to be at its place.
+class _Timing(NamedTuple):
+    """What is cached for one tuple of schedules.
 
     Attributes:
-        planned: with the rules of its zones, as one object: its timetable is kept.
+        planned: the schedules with the rules of their zones.
         rules: the release that each of these zones had its rules from.
-        encoded: `planned`, as `CreateJobs` holds it.
         next_time_ms: of jobs that are created before `until_ms`, at `from_ms` or later.
     """
 
-    shape: JobSpec
-    planned: JobSpec
+    planned: tuple[Schedule, ...]
     rules: tuple[tuple[str, str], ...]
-    encoded: bytes
     from_ms: int = 0
     until_ms: int = 0
     next_time_ms: int | None = None
@@ -70,11 +67,11 @@ class Shapes:
     def __init__(self, state: Callable[[], State], resolve: Callable[[JobSpec], JobSpec]) -> None:
         self._state = state
         self._resolve = resolve
-        self._known: dict[int, _Shape] = {}
+        self._known: dict[tuple[Schedule, ...], _Timing] = {}
 
     def planned(self, shape: JobSpec) -> JobSpec:
         """The shape with the present rules of its zones; it names no calendars."""
-        return self._resolved(shape).planned
+        return replace(shape, schedules=self._resolved(shape).planned)
 
     def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
         """The command that creates all these jobs; None if it cannot say all there is to say."""
@@ -83,41 +80,43 @@ class Shapes:
         if state.schema < CreateJobs.schema or not state.jobs.keys().isdisjoint(names):
             return None
         places: dict[int, int] = {}  # of the shapes, in the order in which jobs first have them
-        found: list[_Shape] = []
+        found: list[_Timing] = []
+        definitions: list[bytes] = []
         numbers: list[int] = []
         for one in wanted:
             number = places.get(id(one.shape))
             if number is None:
-                shape = self._begun(one, now_ms)
-                if shape is None:
+                timing = self._begun(one, now_ms)
+                if timing is None:
                     return None
                 number = places[id(one.shape)] = len(found)
-                found.append(shape)
+                found.append(timing)
+                definitions.append(encode_definition(replace(one.shape, schedules=timing.planned)))
             numbers.append(number)
         if any(one.etag for one in wanted):
             return None
         delays_ms = [0]
-        if any(shape.planned.jitter_ms for shape in found):
+        if any(one.shape.jitter_ms for one in wanted):
             delays_ms = [jitter_ms(one.name, one.shape.jitter_ms) for one in wanted]
         return CreateJobs(
             key,
             now_ms,
-            [shape.encoded for shape in found],
-            [shape.next_time_ms for shape in found],
+            definitions,
+            [timing.next_time_ms for timing in found],
             names,
             numbers if len(found) > 1 else [0],
             delays_ms,
             _once([one.payload for one in wanted]),
         )
 
-    def _begun(self, one: Wanted, now_ms: int) -> _Shape | None:
-        """The shape of a job, with the next time of jobs that are created now."""
+    def _begun(self, one: Wanted, now_ms: int) -> _Timing | None:
+        """The timing of a job, with the next time of jobs that are created now."""
         if one.shape.after or one.shape.exclusions or one.shape.notify is not None:
             return None
         kept = self._resolved(one.shape)
         if kept.from_ms <= now_ms < kept.until_ms:
             return kept
-        decisions, plan = planner.first(one.name, kept.planned, now_ms)
+        decisions, plan = planner.first(one.name, self.planned(one.shape), now_ms)
         if decisions:
             return None  # about times that are past
         next_ms = plan.next_time_ms
@@ -125,19 +124,19 @@ class Shapes:
         if needs_anchor(one.shape.schedules):
             until_ms = now_ms + 1
         kept = kept._replace(from_ms=now_ms, until_ms=until_ms, next_time_ms=next_ms)
-        self._known[id(one.shape)] = kept
+        self._known[one.shape.schedules] = kept
         return kept
 
-    def _resolved(self, shape: JobSpec) -> _Shape:
+    def _resolved(self, shape: JobSpec) -> _Timing:
         zones = self._state().zones
-        kept = self._known.get(id(shape))
+        kept = self._known.get(shape.schedules)
         if kept is None or any(zones.get(key, "") != rules for key, rules in kept.rules):
             rules = tuple((key, zones.get(key, "")) for key in zones_of(shape))
             planned = self._resolve(shape)
             if len(self._known) >= SHAPES_MAX:
                 self._known.clear()
-            kept = _Shape(shape, planned, rules, encode_definition(planned))
-            self._known[id(shape)] = kept
+            kept = _Timing(planned.schedules, rules)
+            self._known[shape.schedules] = kept
         return kept
 
 
