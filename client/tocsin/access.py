@@ -52,10 +52,10 @@ class Token:
     create_time: datetime | None = None
     status: str = ""
     parent_id: str = ""
+    id: str = field(init=False)  # the first 16 digits of the hash
 
-    @property
-    def id(self) -> str:
-        return self.sha256[:16]
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "id", self.sha256[:16])
 
 
 @dataclass(frozen=True)

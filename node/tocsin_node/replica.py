@@ -385,7 +385,9 @@ class Replica:
         return results
 
     async def _propose(self, batch: fanout.Batch, timeout: float, reserved: bool) -> list[Result]:
-        answers = await self.engine.propose_many(pack(batch), timeout=timeout, reserved=reserved)
+        answers = await self.engine.propose_many(
+            pack(batch, trim=self.state.schema < SCHEMA), timeout=timeout, reserved=reserved
+        )
         results: list[Result] = []
         for answer in answers:
             assert isinstance(answer, list), f"apply gave {answer!r}"

@@ -83,7 +83,7 @@ def test_the_access_page(sh):
 def test_read_commands_work_for_a_viewer_and_hide_payloads(sh):
     sh("tocsin token create ann --role viewer:default")
     sh("tocsin job create a --command 'echo private' && tocsin job trigger a")
-    sh("tocsin notification create n -- echo private")
+    sh("tocsin notification create n --queue default -- echo private")
     for command in ("job get a", "job list", "notification list", "queue list", "cluster status"):
         assert "private" not in sh(f"tocsin {command} --credentials ann.cred")
 

@@ -99,15 +99,18 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[list[AnyGroup]] = msgspec.msgpack.Decoder(list[AnyGroup])
 
 
-def pack(commands: Sequence[Command | Group]) -> list[bytes]:
-    """Operations that hold the commands, in their order; some may be groups already."""
+def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[bytes]:
+    """Operations that hold the commands, in their order; some may be groups already.
+
+    `trim` omits added fields at their defaults, which takes time and matters only to older members.
+    """
     payloads: list[bytes] = []
     written = {id(one): _encoder.encode(one) for one in commands if isinstance(one, Group)}
     for piece in _pieces(commands, written):
         if len(piece) == 1 and not isinstance(piece[0], Group):
             payloads.append(encode(piece[0]))
         else:
-            payloads.append(_packed(piece, written))
+            payloads.append(_packed(piece, written, trim))
     return payloads
 
 
@@ -197,10 +200,10 @@ def _size_bytes(command: Command) -> int:
         return 10 + len(command.run)
     if isinstance(command, Fire) and len(command.decisions) <= 1:
         return 40 + len(command.name)
-    return len(encode(command))
+    return len(_encoder.encode(command))
 
 
-def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes]) -> bytes:
+def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes], trim: bool) -> bytes:
     groups: list[bytes] = []
     alone: list[Command] = []  # neighbours that are in no group
     at = 0
@@ -211,7 +214,7 @@ def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes]) -
             end += 1
         if end - at > 1 or isinstance(command, Group):
             if alone:
-                groups.append(_encoder.encode((0, trimmed(alone))))
+                groups.append(_encoder.encode((0, trimmed(alone) if trim else alone)))
                 alone = []
             groups.append(
                 written.get(id(command)) or _encoder.encode(_group(command, commands[at:end]))
@@ -220,7 +223,7 @@ def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes]) -
             alone.append(command)
         at = end
     if alone:
-        groups.append(_encoder.encode((0, trimmed(alone))))
+        groups.append(_encoder.encode((0, trimmed(alone) if trim else alone)))
     count = len(groups)
     header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
     return MARK + header + b"".join(groups)
