@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from bench import _cluster, _load
+from bench import _access, _cluster, _load
 from bench._check import check_runs
 from bench._cluster import Cluster, summary
 
@@ -36,6 +36,7 @@ def main() -> None:
 async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
     async with cluster.client() as client:
         await cluster.leader(client)
+        await _access.onboard(cluster.scratch, client, "herd")
         due_s = _load.instant_for(options.jobs)
         make = _load.one_off_jobs if options.one_off else _load.herd_jobs
         jobs = make(options.jobs, due_s)
