@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast test-hosts mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast test-system test-hosts mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,7 +24,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
@@ -37,6 +37,9 @@ test-hosts: .venv/.installed ## test the wheel on hosts that are network namespa
 	$(BIN)/python -m pip --python .tools/hosts/bin/python install --quiet --disable-pip-version-check \
 	  --constraint requirements.lock "$$(echo build/hosts/*.whl)[node]"
 	$(BIN)/python -m pytest tests/hosts $(ARGS)
+
+test-system: .venv/.installed ## run the tests that need PostgreSQL or root
+	$(BIN)/python -m pytest tests/system $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)

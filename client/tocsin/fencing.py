@@ -15,16 +15,15 @@ docs/guide/fencing.md.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import re
-import sys
-import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+import secrets
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
+from tocsin._platform import files
+from tocsin._sql import Database, Parameters, check_name, row_count
 from tocsin.context import Context
 from tocsin.errors import LeaseLost
 
@@ -50,7 +49,6 @@ ATTEMPT_HEADER = "Tocsin-Attempt"
 NOMINAL_TIME_HEADER = "Tocsin-Nominal-Time"
 TRACEPARENT_HEADER = "traceparent"
 
-_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*)*")
 _S = TypeVar("_S")
 
 
@@ -74,8 +72,8 @@ class SqlFence:
     """
 
     def __init__(self, table: str, fence: str = "fence", *, paramstyle: str | None = None) -> None:
-        self._table = _name(table)
-        self._fence = _name(fence)
+        self._table = check_name(table)
+        self._fence = check_name(fence)
         self._paramstyle = paramstyle
 
     def update(
@@ -91,18 +89,25 @@ class SqlFence:
             UPDATE table SET ..., fence = :token WHERE ... AND fence <= :token
 
         Raises:
-            LeaseLost: a higher token was there before.
+            LeaseLost: a matching row has a higher token. Roll back: others may have changed.
             LookupError: there is no such row at all.
+            TypeError: the connection is async.
         """
-        parameters = _Parameters(self._paramstyle or _paramstyle_of(connection))
-        changes = [f"{_name(name)} = {parameters.add(value)}" for name, value in set.items()]
-        changes.append(f"{self._fence} = {parameters.add(token)}")
-        terms = [f"{_name(name)} = {parameters.add(value)}" for name, value in where.items()]
-        terms.append(f"{self._fence} <= {parameters.add(token)}")
-        statement = f"UPDATE {self._table} SET {', '.join(changes)} WHERE {' AND '.join(terms)}"  # noqa: S608 - names were checked, values are parameters
-        changed = _execute(connection, statement, parameters)
+        database = Database(connection, self._paramstyle)
+        table = database.quote(self._table)
+        parameters = database.parameters()
+        changes = ", ".join(
+            f"{database.quote(name)} = {parameters.add(value)}"
+            for name, value in (*set.items(), (self._fence, token))
+        )
+        allowed = self._condition(database, parameters, where, "<=", token)
+        changed = database.change(f"UPDATE {table} SET {changes} WHERE {allowed}", parameters)  # noqa: S608 - names were checked, values are parameters
+        parameters = database.parameters()
+        newer = self._condition(database, parameters, where, ">", token)
+        if database.exists(f"SELECT DISTINCT 1 FROM {table} WHERE {newer}", parameters):  # noqa: S608 - as above
+            raise _lost(token, self._table)
         if changed == 0:
-            self._refuse(connection, token, where)
+            raise LookupError(f"no row of {self._table} with {dict(where)!r}")
         return changed
 
     def upsert(
@@ -120,37 +125,36 @@ class SqlFence:
         Raises:
             LeaseLost: a higher token was there before.
         """
-        parameters = _Parameters(self._paramstyle or _paramstyle_of(connection))
+        database = Database(connection, self._paramstyle)
+        quote, parameters = database.quote, database.parameters()
+        table, fence = quote(self._table), quote(self._fence)
         row = {**key, **set, self._fence: token}
-        columns = [_name(name) for name in row]
         values = [parameters.add(value) for value in row.values()]
-        changes = [f"{_name(name)} = excluded.{name}" for name in (*set, self._fence)]
+        changes = [f"{name} = excluded.{name}" for name in (*map(quote, set), fence)]
         statement = (
-            f"INSERT INTO {self._table} ({', '.join(columns)}) VALUES ({', '.join(values)}) "  # noqa: S608 - as above
-            f"ON CONFLICT ({', '.join(_name(name) for name in key)}) "
+            f"INSERT INTO {table} ({', '.join(map(quote, row))}) VALUES ({', '.join(values)}) "  # noqa: S608 - as above
+            f"ON CONFLICT ({', '.join(map(quote, key))}) "
             f"DO UPDATE SET {', '.join(changes)} "
-            f"WHERE {self._table}.{self._fence} <= excluded.{self._fence}"
+            f"WHERE COALESCE({table}.{fence}, 0) <= excluded.{fence}"
         )
-        if _execute(connection, statement, parameters) == 0:
+        if database.change(statement, parameters) == 0:
             raise _lost(token, self._table)
 
-    def _refuse(self, connection: Connection, token: int, where: Mapping[str, object]) -> None:
-        """Says why no row was changed."""
-        parameters = _Parameters(self._paramstyle or _paramstyle_of(connection))
-        terms = [f"{_name(name)} = {parameters.add(value)}" for name, value in where.items()]
-        condition = f" WHERE {' AND '.join(terms)}" if terms else ""
-        cursor = connection.cursor()
-        try:
-            cursor.execute(
-                f"SELECT MAX({self._fence}) FROM {self._table}{condition}",  # noqa: S608 - as above
-                parameters.values(),
-            )
-            highest = cursor.fetchone()[0]
-        finally:
-            cursor.close()
-        if highest is None:
-            raise LookupError(f"no row of {self._table} with {dict(where)!r}")
-        raise _lost(token, self._table)
+    def _condition(
+        self,
+        database: Database,
+        parameters: Parameters,
+        where: Mapping[str, object],
+        operator: str,
+        token: int,
+    ) -> str:
+        terms = [
+            database.column(self._table, name)
+            + (" IS NULL" if value is None else f" = {parameters.add(value)}")
+            for name, value in where.items()
+        ]
+        fence = database.column(self._table, self._fence)
+        return " AND ".join([*terms, f"COALESCE({fence}, 0) {operator} {parameters.add(token)}"])
 
 
 def fenced(statement: _S, column: Any, token: int) -> _S:
@@ -162,7 +166,7 @@ def fenced(statement: _S, column: Any, token: int) -> _S:
         require_row(connection.execute(change.values(body=body)), ctx.fencing_token)
     """
     changed: Any = statement
-    changed = changed.where(column <= token)
+    changed = changed.where((column <= token) | column.is_(None))
     if getattr(changed, "is_update", False):
         changed = changed.values({column: token})
     result: _S = changed
@@ -173,61 +177,10 @@ def require_row(result: Any, token: int) -> None:
     """Raises LeaseLost if a guarded statement changed nothing; takes results and DB-API cursors.
 
     A row that does not exist cannot be told from one that a newer attempt has written.
+    Raises RuntimeError if the driver does not report a row count.
     """
-    if result.rowcount == 0:
+    if row_count(result) == 0:
         raise _lost(token, "the row")
-
-
-class _Parameters:
-    """The parameters of one statement, in the style of its driver."""
-
-    def __init__(self, style: str) -> None:
-        if style not in ("qmark", "numeric", "named", "format", "pyformat"):
-            raise ValueError(f"{style!r} is not a DB-API parameter style")
-        self._style = style
-        self._values: list[object] = []
-
-    def add(self, value: object) -> str:
-        """The place of one more value."""
-        self._values.append(value)
-        number = len(self._values)
-        return {
-            "qmark": "?",
-            "numeric": f":{number}",
-            "named": f":p{number}",
-            "format": "%s",
-            "pyformat": f"%(p{number})s",
-        }[self._style]
-
-    def values(self) -> Sequence[object] | Mapping[str, object]:
-        if self._style in ("named", "pyformat"):
-            return {f"p{number}": value for number, value in enumerate(self._values, start=1)}
-        return tuple(self._values)
-
-
-def _execute(connection: Connection, statement: str, parameters: _Parameters) -> int:
-    cursor = connection.cursor()
-    try:
-        cursor.execute(statement, parameters.values())
-        count: int = cursor.rowcount
-    finally:
-        cursor.close()
-    return count
-
-
-def _paramstyle_of(connection: Connection) -> str:
-    module = type(connection).__module__.partition(".")[0]
-    style = getattr(sys.modules.get(module), "paramstyle", None)
-    if style is None:
-        raise ValueError(f"{module} does not declare its parameter style: pass paramstyle")
-    return str(style)
-
-
-def _name(name: str) -> str:
-    """A name that cannot be anything else in a statement."""
-    if not _NAME.fullmatch(name):
-        raise ValueError(f"{name!r} is not a valid unquoted table or column name")
-    return name
 
 
 # -- files -----------------------------------------------------------------------------------------
@@ -250,15 +203,18 @@ def write_file(path: str | Path, data: bytes, *, token: int) -> None:
         if token > seen:
             # Before the data: once a token has begun to write, lower ones are out.
             os.pwrite(fence, b"%020d\n" % token, 0)
-            os.fsync(fence)
+            files.sync(fence)
+            if seen == 0:
+                files.sync_folder(target.parent)
         _replace(target, data)
+        files.sync_folder(target.parent)
 
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[int]:
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o666)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        files.lock(descriptor)
         yield descriptor
     finally:
         os.close(descriptor)
@@ -266,27 +222,24 @@ def _locked(path: Path) -> Iterator[int]:
 
 def _replace(target: Path, data: bytes) -> None:
     """Writes beside the file and renames, so that readers find the old or the new one."""
-    descriptor, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
+    name = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
+    mode = target.stat().st_mode & 0o7777 if target.exists() else None
+    # A new file gets its mode from the umask.
+    descriptor = os.open(
+        name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else 0o600
+    )
     try:
         with os.fdopen(descriptor, "wb") as file:
-            mode = target.stat().st_mode & 0o7777 if target.exists() else 0o666 & ~_umask()
-            os.fchmod(file.fileno(), mode)
+            if mode is not None:
+                os.fchmod(descriptor, mode)
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            files.sync(descriptor)
         os.replace(name, target)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(name)
         raise
-
-
-def _umask() -> int:
-    """As the kernel says it; asking with os.umask would change it for other threads."""
-    for line in Path("/proc/self/status").read_text().splitlines():
-        if line.startswith("Umask:"):
-            return int(line.split()[1], 8)
-    return 0o022
 
 
 # -- HTTP ------------------------------------------------------------------------------------------

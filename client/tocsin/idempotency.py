@@ -15,12 +15,13 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, Protocol
 
-from tocsin.fencing import _name, _Parameters, _paramstyle_of
+from tocsin._sql import Database
 
 __all__ = ["Transactional", "create_table", "once"]
 
 TABLE = "tocsin_once"
 KEY_LENGTH_MAX = 512
+_IN_FAILED_TRANSACTION = "25P02"  # PostgreSQL's SQLSTATE
 
 
 class Transactional(Protocol):
@@ -39,15 +40,21 @@ def create_table(connection: Transactional, *, table: str = TABLE) -> None:
     Rows are never removed by Tocsin; `done_time` lets you remove those that no attempt can ask for
     any more, that is, older than your jobs' retries and pauses can take.
     """
-    cursor = connection.cursor()
-    try:
-        cursor.execute(
-            f"CREATE TABLE IF NOT EXISTS {_name(table)} ("
-            f"key VARCHAR({KEY_LENGTH_MAX}) PRIMARY KEY, "
-            "done_time TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP)"
+    database = Database(connection)
+    statement = (
+        f"CREATE TABLE IF NOT EXISTS {database.quote(table)} ("
+        f"key VARCHAR({KEY_LENGTH_MAX}) PRIMARY KEY, "
+        "done_time TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP)"
+    )
+    if database.is_postgres:
+        # IF NOT EXISTS fails when another session creates the table at the same time. Handling
+        # that on the server keeps the rest of the caller's transaction.
+        statement = (
+            f"DO $$ BEGIN {statement}; EXCEPTION WHEN unique_violation OR duplicate_table "
+            f"OR duplicate_object THEN {statement}; END $$"
         )
-    finally:
-        cursor.close()
+    with contextlib.closing(connection.cursor()) as cursor:
+        cursor.execute(statement)
     connection.commit()
 
 
@@ -66,37 +73,39 @@ def once(
 
     Raises:
         ValueError: the connection commits each statement by itself, or the key is too long.
+        TypeError: the connection is async.
+        RuntimeError: the transaction failed or was rolled back inside the block.
     """
     if not 1 <= len(key) <= KEY_LENGTH_MAX:
         raise ValueError(f"the key has {len(key)} characters, expected 1 to {KEY_LENGTH_MAX}")
-    if _commits_by_itself(connection):
+    database = Database(connection, paramstyle)
+    if database.autocommits():
         raise ValueError(
             "the connection is in autocommit mode, so the key and the effect cannot be committed "
             "atomically: turn autocommit off"
         )
-    parameters = _Parameters(paramstyle or _paramstyle_of(connection))
-    statement = (
-        f"INSERT INTO {_name(table)} (key) VALUES ({parameters.add(key)}) "  # noqa: S608 - the name was checked
-        "ON CONFLICT (key) DO NOTHING"
-    )
+    parameters = database.parameters()
+    name, value = database.quote(table), parameters.add(key)
+    insert = f"INSERT INTO {name} (key) VALUES ({value}) ON CONFLICT (key) DO NOTHING"  # noqa: S608 - the name was checked
+    select = f"SELECT 1 FROM {name} WHERE key = {value}"  # noqa: S608 - as above
     try:
-        cursor = connection.cursor()
-        try:
-            cursor.execute(statement, parameters.values())
-            first = cursor.rowcount == 1
-        finally:
-            cursor.close()
+        first = database.change(insert, parameters) == 1
         yield first
+        # Committing a failed transaction rolls it back without an error, so check it first.
+        try:
+            stored = database.exists(select, parameters)
+        except Exception as error:
+            if _IN_FAILED_TRANSACTION not in (
+                getattr(error, n, "") for n in ("sqlstate", "pgcode")
+            ):
+                raise
+            raise RuntimeError(
+                "a statement failed inside once(), so nothing was committed: use a savepoint "
+                "around statements whose errors you catch"
+            ) from error
+        if first and not stored:
+            raise RuntimeError("the transaction was rolled back inside once()")
+        connection.commit()
     except BaseException:
         connection.rollback()
         raise
-    connection.commit()
-
-
-def _commits_by_itself(connection: Any) -> bool:
-    """As drivers say it: sqlite3 by its isolation level, and most by an attribute."""
-    if getattr(connection, "autocommit", False) is True:
-        return True
-    is_sqlite = type(connection).__module__ == "sqlite3"
-    by_hand = is_sqlite and getattr(connection, "autocommit", None) is not False
-    return by_hand and connection.isolation_level is None and not connection.in_transaction

@@ -1,184 +1,36 @@
-"""Guards of targets: against SQLite always, against PostgreSQL where it is installed."""
+"""Guards for SQLite, files and HTTP. tests/system covers PostgreSQL."""
 
 from __future__ import annotations
 
-import contextlib
 import os
-import shutil
 import sqlite3
 import stat
-import subprocess
-import tempfile
 import threading
-from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
 
 import pytest
-import sqlalchemy as sa
 
+from tests.support.sql_guards import FENCE, WITHIN, SqlGuardTests, connections
 from tocsin import Context, LeaseLost
-from tocsin.fencing import SqlFence, fenced, http_headers, require_row, write_file
-from tocsin.idempotency import create_table, once
+from tocsin.fencing import SqlFence, http_headers, require_row, write_file
 from tocsin.testing import run_handler
-
-WITHIN = 60.0
-Connect = Callable[[], Any]
-FENCE = SqlFence("report")
-
-
-def postgres_program(name: str) -> str | None:
-    """Programs of the server are often not on PATH."""
-    folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    return shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *map(str, folders)]))
-
-
-@pytest.fixture(scope="session")
-def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server of its own, on a socket in a folder; as another user where this one is root."""
-    initdb, pg_ctl = postgres_program("initdb"), postgres_program("pg_ctl")
-    if initdb is None or pg_ctl is None:
-        pytest.skip("PostgreSQL is not installed")
-    folder = Path(tempfile.mkdtemp(prefix="tocsin-pg-"))  # a socket's path must be short
-    user: dict[str, Any] = {}
-    if os.geteuid() == 0:
-        user = {"user": "postgres", "group": "postgres", "extra_groups": []}
-        shutil.chown(folder, "postgres", "postgres")
-    data = folder / "data"
-
-    def run(*command: object) -> None:
-        words = [str(word) for word in command]
-        quiet: Any = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        subprocess.run(words, check=True, timeout=WITHIN, cwd="/", **quiet, **user)
-
-    options = f"-k {folder} -c listen_addresses= -c fsync=off"
-    try:
-        run(initdb, "-D", data, "-U", "tocsin", "-A", "trust", "--no-sync")
-        run(pg_ctl, "-D", data, "-w", "-o", options, "start")
-        yield f"host={folder} user=tocsin dbname=postgres"
-    finally:
-        with contextlib.suppress(subprocess.CalledProcessError):
-            run(pg_ctl, "-D", data, "-w", "-m", "immediate", "stop")
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def connect(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Connect]:
-    """Opens connections to an empty table `report(id, body, fence)`."""
-    opened: list[Any] = []
-
-    def sqlite() -> Any:
-        opened.append(sqlite3.connect(tmp_path / "db", timeout=WITHIN, check_same_thread=False))
-        return opened[-1]
-
-    def psycopg() -> Any:
-        import psycopg
-
-        opened.append(psycopg.connect(request.getfixturevalue("postgres")))
-        return opened[-1]
-
-    open_one = sqlite if request.param == "sqlite" else psycopg
-    first = open_one()
-    cursor = first.cursor()
-    cursor.execute("DROP TABLE IF EXISTS report")
-    cursor.execute("DROP TABLE IF EXISTS tocsin_once")
-    cursor.execute(
-        "CREATE TABLE report (id INTEGER PRIMARY KEY, body TEXT, fence BIGINT NOT NULL DEFAULT 0)"
-    )
-    first.commit()
-    yield open_one
-    for connection in opened:
-        connection.close()
-
-
-def rows(connection: Any, query: str = "SELECT id, body, fence FROM report ORDER BY id") -> Any:
-    cursor = connection.cursor()
-    cursor.execute(query)
-    found = [tuple(row) for row in cursor.fetchall()]
-    cursor.close()
-    connection.commit()
-    return found
-
 
 # -- SQL -------------------------------------------------------------------------------------------
 
 
-def test_an_older_attempt_cannot_change_a_row(connect: Connect) -> None:
-    connection = connect()
-    connection.cursor().execute("INSERT INTO report (id, body) VALUES (1, 'x'), (2, 'y')")
-    assert FENCE.update(connection, 7, where={"id": 1}, set={"body": "seven"}) == 1
-    connection.commit()
-    assert FENCE.update(connection, 7, where={"id": 1}, set={"body": "again"}) == 1
-    with pytest.raises(LeaseLost, match="token 6"):
-        FENCE.update(connection, 6, where={"id": 1}, set={"body": "six"})
-    with pytest.raises(LookupError, match="no row"):
-        FENCE.update(connection, 8, where={"id": 9}, set={"body": "none"})
-    connection.commit()
-    assert rows(connection) == [(1, "again", 7), (2, "y", 0)]
+class TestSqlite(SqlGuardTests):
+    @pytest.fixture
+    def connect(self, tmp_path):
+        yield from connections(
+            lambda: sqlite3.connect(tmp_path / "db", timeout=WITHIN, check_same_thread=False)
+        )
 
 
-def test_a_row_is_made_once_and_then_guarded(connect: Connect) -> None:
-    connection = connect()
-    FENCE.upsert(connection, 2**62, key={"id": 1}, set={"body": "new"})
-    connection.commit()
-    with pytest.raises(LeaseLost):
-        FENCE.upsert(connection, 2**62 - 1, key={"id": 1}, set={"body": "old"})
-    connection.commit()
-    assert rows(connection) == [(1, "new", 2**62)]
-
-
-def test_of_two_attempts_at_one_time_the_newer_one_wins_whichever_commits_first(
-    connect: Connect,
-) -> None:
-    older, newer = connect(), connect()
-    FENCE.upsert(newer, 8, key={"id": 1}, set={"body": "newer"})
-    outcome: list[object] = []
-
-    def write() -> None:
-        try:
-            FENCE.upsert(older, 7, key={"id": 1}, set={"body": "older"})  # waits for the newer one
-            outcome.append("written")
-        except BaseException as error:
-            outcome.append(type(error))
-        older.rollback()
-
-    thread = threading.Thread(target=write)
-    thread.start()
-    newer.commit()
-    thread.join(WITHIN)
-    assert outcome == [LeaseLost]
-    assert rows(newer) == [(1, "newer", 8)]
-
-
-def test_sqlalchemy_statements_are_guarded_as_well(connect: Connect, tmp_path: Path) -> None:
-    is_sqlite = type(connect()).__module__ == "sqlite3"
-    url = "sqlite://" if is_sqlite else "postgresql+psycopg://"
-    engine = sa.create_engine(url, creator=connect, poolclass=sa.StaticPool)
-    table = sa.Table(
-        "report",
-        sa.MetaData(),
-        sa.Column("id", sa.Integer, primary_key=True),
-        sa.Column("body", sa.Text),
-        sa.Column("fence", sa.BigInteger),
-    )
-
-    def change(body: str, token: int) -> None:
-        statement = fenced(sa.update(table).where(table.c.id == 1), table.c.fence, token)
-        with engine.begin() as connection:
-            require_row(connection.execute(statement.values(body=body)), token)
-
-    with engine.begin() as connection:
-        connection.execute(sa.insert(table).values(id=1, body="x", fence=0))
-    change("seven", 7)
-    with pytest.raises(LeaseLost):
-        change("six", 6)
-    gone = fenced(sa.delete(table).where(table.c.id == 1), table.c.fence, 6)
-    with engine.begin() as connection, pytest.raises(LeaseLost):
-        require_row(connection.execute(gone), 6)
-    with engine.begin() as connection:
-        assert [tuple(row) for row in connection.execute(sa.select(table))] == [(1, "seven", 7)]
-    engine.dispose()
+def test_an_unknown_row_count_is_not_success():
+    with pytest.raises(RuntimeError, match="how many rows"):
+        require_row(SimpleNamespace(rowcount=-1), 7)
 
 
 @pytest.mark.parametrize("name", ["report; DROP TABLE report", "a b", '"a"', "", "1a", "a.", "é"])
@@ -192,17 +44,21 @@ def test_names_cannot_be_anything_else(name: str) -> None:
 @pytest.mark.parametrize(
     ("style", "expected", "parameters"),
     [
-        ("qmark", "a = ?, fence = ? WHERE id = ? AND fence <= ?", ("x", 5, 1, 5)),
-        ("numeric", "a = :1, fence = :2 WHERE id = :3 AND fence <= :4", ("x", 5, 1, 5)),
+        ("qmark", "a = ?, fence = ? WHERE id = ? AND COALESCE(fence, 0) <= ?", ("x", 5, 1, 5)),
+        (
+            "numeric",
+            "a = :1, fence = :2 WHERE id = :3 AND COALESCE(fence, 0) <= :4",
+            ("x", 5, 1, 5),
+        ),
         (
             "named",
-            "a = :p1, fence = :p2 WHERE id = :p3 AND fence <= :p4",
+            "a = :p1, fence = :p2 WHERE id = :p3 AND COALESCE(fence, 0) <= :p4",
             {"p1": "x", "p2": 5, "p3": 1, "p4": 5},
         ),
-        ("format", "a = %s, fence = %s WHERE id = %s AND fence <= %s", ("x", 5, 1, 5)),
+        ("format", "a = %s, fence = %s WHERE id = %s AND COALESCE(fence, 0) <= %s", ("x", 5, 1, 5)),
         (
             "pyformat",
-            "a = %(p1)s, fence = %(p2)s WHERE id = %(p3)s AND fence <= %(p4)s",
+            "a = %(p1)s, fence = %(p2)s WHERE id = %(p3)s AND COALESCE(fence, 0) <= %(p4)s",
             {"p1": "x", "p2": 5, "p3": 1, "p4": 5},
         ),
     ],
@@ -221,68 +77,18 @@ def test_each_driver_gets_its_own_parameter_style(
         def execute(self, statement: str, parameters: object) -> None:
             said.append((statement, parameters))
 
+        def fetchall(self):
+            return []
+
         def close(self) -> None: ...
 
     driver = Driver()
     SqlFence("t", paramstyle=style).update(driver, 5, where={"id": 1}, set={"a": "x"})
+    query = said.pop()[0]
+    assert query.startswith("SELECT DISTINCT 1 FROM t WHERE id = ")
     assert said == [("UPDATE t SET " + expected, parameters)]  # noqa: S608 - nothing executes it
     with pytest.raises(ValueError, match="pass paramstyle"):
         SqlFence("t").update(driver, 5, where={"id": 1}, set={"a": "x"})
-
-
-# -- once ------------------------------------------------------------------------------------------
-
-
-def test_an_effect_and_its_key_are_one(connect: Connect) -> None:
-    connection = connect()
-    create_table(connection)
-    create_table(connection)
-
-    def effect(*, fail: bool = False) -> bool:
-        with once(connection, "a/b/manual-1#7") as first:
-            if first:
-                connection.cursor().execute("INSERT INTO report (id, body) VALUES (1, 'x')")
-            if fail:
-                raise ConnectionError
-        return first
-
-    with pytest.raises(ConnectionError):
-        effect(fail=True)
-    assert rows(connection) == []
-    assert effect() is True
-    assert effect() is False
-    assert rows(connection) == [(1, "x", 0)]
-    assert rows(connection, "SELECT key FROM tocsin_once") == [("a/b/manual-1#7",)]
-
-
-def test_two_attempts_at_one_time_wait_for_each_other(connect: Connect) -> None:
-    one, two = connect(), connect()
-    create_table(one)
-    firsts: list[bool] = []
-
-    def second() -> None:
-        with once(two, "key") as first:
-            firsts.append(first)
-
-    thread = threading.Thread(target=second)
-    with once(one, "key") as first:
-        firsts.append(first)
-        thread.start()
-    thread.join(WITHIN)
-    assert firsts == [True, False]
-
-
-def test_connections_that_commit_each_statement_are_refused(connect: Connect) -> None:
-    connection = connect()
-    create_table(connection)
-    if type(connection).__module__ == "sqlite3":
-        connection.isolation_level = None
-    else:
-        connection.autocommit = True
-    with pytest.raises(ValueError, match="in autocommit mode"), once(connection, "key"):
-        pytest.fail("the block is not entered")
-    with pytest.raises(ValueError, match="expected 1 to 512"), once(connection, "x" * 513):
-        pytest.fail("the block is not entered")
 
 
 # -- files and headers -----------------------------------------------------------------------------
@@ -336,6 +142,20 @@ def test_a_file_that_could_not_be_written_is_as_it_was(
     assert sorted(each.name for each in tmp_path.iterdir()) == ["report", "report.fence"]
     with pytest.raises(LeaseLost):
         write_file(path, b"older", token=1)
+
+
+def test_a_new_file_is_durable_and_follows_the_umask(tmp_path, monkeypatch):
+    path, plain, synced = tmp_path / "report", tmp_path / "plain", []
+
+    def record(fd):
+        if stat.S_ISDIR(os.fstat(fd).st_mode):
+            synced.append(sorted(os.listdir(fd)))
+
+    monkeypatch.setattr(os, "fsync", record)
+    write_file(path, b"data", token=1)
+    assert synced == [["report.fence"], ["report", "report.fence"]]
+    plain.touch()
+    assert path.stat().st_mode == plain.stat().st_mode
 
 
 def test_headers_name_the_attempt() -> None:
