@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime
-import fcntl
 import ipaddress
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from tocsin._platform.files import lock as lock_file
 from tocsin._private_file import write_private
 from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.clock import HostClock
@@ -244,7 +244,7 @@ def ensure(folder: Path, cluster_id: str, node_ids: Sequence[str]) -> dict[str, 
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         with (folder / LOCK).open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            lock_file(lock.fileno())
             if not (folder / CA_CERT).exists():
                 return create(folder, cluster_id, node_ids)
     except OSError as error:

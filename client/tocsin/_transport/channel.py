@@ -188,7 +188,8 @@ class _Forks:
         cls.is_orphan = cls.is_orphan or cls.used
 
 
-os.register_at_fork(after_in_child=_Forks.after_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_Forks.after_in_child)
 
 
 class Stubs:

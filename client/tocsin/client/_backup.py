@@ -11,6 +11,7 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+from tocsin._platform import files
 from tocsin.errors import ApiError
 from tocsin.types import Backup
 from tocsin.v1 import cluster_pb2
@@ -37,7 +38,7 @@ async def save(
     """
     temporary = path.with_name(path.name + ".part")
     checksum, size, index, said = hashlib.sha256(), 0, 0, b""
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | files.O_BINARY, 0o600)
     try:
         async for part in parts:
             checksum.update(part.chunk)
@@ -53,9 +54,9 @@ async def save(
                 "retry",
                 reason="SNAPSHOT_CORRUPT",
             )
-        await asyncio.to_thread(os.fsync, fd)
+        await asyncio.to_thread(files.sync, fd)
         temporary.replace(path)
-        _sync_folder(path.parent)
+        files.sync_folder(path.parent)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
@@ -74,11 +75,3 @@ def _write(fd: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]
-
-
-def _sync_folder(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from typing import Protocol
 
+from tocsin._platform.clock import boottime_ns
 from tocsin_node.clock.cluster_time import ClusterTime, Majority, Sample, Source
 
 MAX_SKEW_MS = 1_000
@@ -32,7 +33,7 @@ class HostClock:
         return time.time_ns() // 1_000_000
 
     def elapsed_ms(self) -> int:
-        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+        return boottime_ns() // 1_000_000
 
 
 class ClusterClock:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import time
 from pathlib import Path
 
+from tocsin._platform.clock import boottime_ns
 from tocsin_node.verify.history import Effect, Execution, Write
 
 SCHEMA = """
@@ -27,7 +27,7 @@ CREATE TABLE IF NOT EXISTS writes (
 
 def boottime_ms() -> int:
     """This machine's clock that no step moves, in milliseconds."""
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+    return boottime_ns() // 1_000_000
 
 
 class Target:
