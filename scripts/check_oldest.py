@@ -17,9 +17,24 @@ for module in pkgutil.walk_packages(tocsin.__path__, "tocsin."):
         importlib.import_module(module.name)
 """
 
+HTTP_JOB = """
+import http.server, threading
+from tocsin.testing import run_handler
+from tocsin.workers.http import AddressPolicy, Proxy, run_http
+from tocsin.workers.http_payload import HttpPayload
+server = http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+url = f"http://127.0.0.1:{server.server_port}"
+HttpPayload(url="http://bücher.example")
+for proxy in (None, Proxy(url)):
+    payload, policy = HttpPayload(url=url, expected_status=[501]), AddressPolicy(True)
+    run_handler(lambda ctx: run_http(ctx, payload, policy=policy, proxy=proxy))
+"""
+
 
 def main(python: str) -> None:
     subprocess.run([python, "-W", "error", "-c", IMPORT_ALL], check=True)
+    subprocess.run([python, "-c", HTTP_JOB], check=True, timeout=60)
     with tempfile.TemporaryDirectory() as folder, single_node(Path(folder)) as cluster:
         cluster.start()
         subprocess.run([python, USER_PROGRAM, cluster.scratch.config], check=True, timeout=180)

@@ -70,7 +70,7 @@ def test_what_no_worker_takes_is_said_with_the_worker_to_start(
     assert "no worker" not in tocsin(*create, "--command", "true", "--dry-run").stderr
     hook = ("--webhook", "https://example.com", "--secret", "ops")
     told = tocsin("notification", "create", "ops", *hook)
-    assert told.stderr.endswith("start one: tocsin worker notify --secret ops=FILE\n")
+    assert told.stderr.endswith("start one: tocsin worker notify --secret default/ops=FILE\n")
     called = tocsin("notification", "create", "ops", "--update", "--", "true")
     assert called.stderr.endswith("start one: tocsin worker notify --allow-commands\n")
     client.workers = [make_worker()]

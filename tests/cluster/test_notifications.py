@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import PATIENCE_S, Cluster
-from tests.workers.test_http import Site, reply
+from tests.support.http_site import Site, reply
 from tocsin import Job, Notify, RetryPolicy, RunState
 from tocsin.webhooks import verify
 from tocsin.workers.notify_payload import NotifyPayload, Webhook

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ipaddress
 import json
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.http_site import Answer, Site, ok, reply
 from tocsin import AttemptFailed, Cancelled, Context, Job, RetryPolicy, RunState
 from tocsin.context import Control
 from tocsin.testing import Cluster, run_handler
@@ -28,78 +27,21 @@ WITHIN = 30.0
 LOCAL = AddressPolicy(networks=(ipaddress.ip_network("127.0.0.0/8"),))
 RUN = "a/ping/20270101T000000Z"
 
-Answer = Callable[[BaseHTTPRequestHandler], None]
-
-
-class Site:
-    """A server whose answers a test scripts; by default 200 and "ok"."""
-
-    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
-        self.requests: list[tuple[str, str, dict[str, str], bytes]] = []
-        self.answers: dict[str, Answer] = {}
-        self.released = threading.Event()
-        site = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def handle_one(self) -> None:
-                body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-                site.requests.append((self.command, self.path, dict(self.headers), body))
-                answer = site.answers.get(self.path.partition("?")[0], ok)
-                with contextlib.suppress(OSError):  # the client may be gone, which some tests want
-                    answer(self)
-
-            do_GET = do_POST = do_PUT = do_HEAD = do_DELETE = handle_one  # noqa: N815
-
-            def log_message(self, *args: object) -> None: ...
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._server.daemon_threads = True
-        self._server.handle_error = lambda *args: None  # type: ignore[method-assign]
-        if tls is not None:
-            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
-        scheme = "http" if tls is None else "https"
-        self.url = f"{scheme}://127.0.0.1:{self._server.server_port}"
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,))
-        self._thread.start()
-
-    def close(self) -> None:
-        self.released.set()
-        self._server.shutdown()
-        self._thread.join()
-        self._server.server_close()
-
-
-def reply(status: int, body: bytes = b"", **headers: str) -> Answer:
-    def answer(request: BaseHTTPRequestHandler) -> None:
-        request.send_response(status)
-        for name, value in {"Content-Length": str(len(body)), **headers}.items():
-            request.send_header(name.replace("_", "-"), value)
-        request.end_headers()
-        request.wfile.write(body)
-
-    return answer
-
-
-ok = reply(200, b"ok")
-
-
-@pytest.fixture
-def site() -> Iterator[Site]:
-    site = Site()
-    yield site
-    site.close()
-
 
 def call(
-    payload: dict[str, Any], *, policy: AddressPolicy = LOCAL, tls: Any = None, **context: Any
+    payload: dict[str, Any],
+    *,
+    policy: AddressPolicy = LOCAL,
+    tls: Any = None,
+    proxy=None,
+    secrets=None,
+    **context: Any,
 ) -> Any:
     """What one attempt of a job with this payload gives."""
 
     def handle(ctx: Context) -> dict[str, Any]:
         request = HttpPayload.from_json_bytes(json.dumps(payload).encode())
-        return worker.run_http(ctx, request, policy=policy, tls=tls)
+        return worker.run_http(ctx, request, policy=policy, tls=tls, proxy=proxy, secrets=secrets)
 
     return run_handler(handle, run=RUN, **context).result
 
@@ -334,8 +276,9 @@ def test_a_redirect_to_what_no_job_may_ask_ends_the_run(site: Site, location: st
     assert (failed.kind, failed.retryable) == ("bad-redirect", False)
 
 
-def test_each_redirect_is_judged_by_its_address(site: Site) -> None:
-    site.answers["/"] = reply(302, Location="http://127.9.9.9:1/")
+def test_each_redirect_is_judged_by_its_address(site: Site, dns) -> None:
+    dns["blocked.example"] = ["::1"]
+    site.answers["/"] = reply(302, Location=f"http://blocked.example:{site.port}/")
     policy = AddressPolicy(networks=(ipaddress.ip_network("127.0.0.1/32"),))
     failed = failure({"url": f"{site.url}/", "redirects_max": 5}, policy=policy)
     assert (failed.kind, failed.retryable) == ("address-refused", False)
@@ -464,6 +407,10 @@ def test_certificates_are_checked(tmp_path: Path) -> None:
         ("timeout_s", float("nan")),
         ("redirects_max", 11),
         ("redirects_max", 1.0),
+        ("secret_headers", {"X": "../key"}),
+        ("secret_headers", {"Host": "key"}),
+        ("secret_headers", ["key"]),
+        ("proxy", "http://example.com"),
         ("what", 1),
     ],
 )

@@ -6,7 +6,6 @@ import ipaddress
 import json
 import random
 import sys
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
@@ -14,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.workers.test_http import Site, reply
+from tests.support.http_site import Site, reply
 from tocsin import AttemptFailed, Context, Job, Notify, Permanent, RetryPolicy, RunState, Worker
 from tocsin.testing import Cluster, run_handler
 from tocsin.types import Event, EventKind
@@ -39,13 +38,6 @@ EVENT = Event(
     error_kind="Boom",
     error_message="it went\nwrong",
 )
-
-
-@pytest.fixture
-def site() -> Iterator[Site]:
-    site = Site()
-    yield site
-    site.close()
 
 
 def sender(**options: Any) -> Worker:
@@ -157,8 +149,8 @@ def test_a_test_says_that_it_is_one(site: Site) -> None:
     assert "job" not in body
 
 
-@pytest.mark.parametrize("status", [301, 400, 401, 404, 410, 429, 500])
-def test_whatever_a_receiver_answers_but_success_is_tried_again(site: Site, status: int) -> None:
+@pytest.mark.parametrize("status", [301, 400, 401, 404, 429, 500])
+def test_a_failure_status_is_retried(site: Site, status: int) -> None:
     site.answers["/"] = reply(status, b"no", Location="/other")
     with pytest.raises(AttemptFailed) as caught:
         deliver({"webhook": {"url": f"{site.url}/"}})
@@ -167,7 +159,7 @@ def test_whatever_a_receiver_answers_but_success_is_tried_again(site: Site, stat
 
 
 def test_what_a_sender_was_not_given_waits_for_one_that_was(site: Site) -> None:
-    with pytest.raises(AttemptFailed, match="--secret ops=FILE") as caught:
+    with pytest.raises(AttemptFailed, match="--secret team/ops=FILE") as caught:
         deliver({"webhook": {"url": site.url, "secret": "ops"}}, secrets={"other": SECRET})
     assert (caught.value.kind, caught.value.retryable) == ("secret-missing", True)
     with pytest.raises(AttemptFailed, match="--allow-commands") as caught:

@@ -1,4 +1,4 @@
-"""`tocsin notification`: tell a webhook or a command what happens to jobs."""
+"""`tocsin notification`: send job events to chat, e-mail, a webhook or a command."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _DEFAULT_EVENTS = "all but attempt_failed"
 @click.group()
 @global_options
 def notification() -> None:
-    """Notify a webhook or a command when jobs fail, raise alerts or recover.
+    """Notify people, a webhook or a command when jobs fail, raise alerts or recover.
 
     A subscription watches some or all jobs in its namespace. Each event creates a run, which
     `tocsin worker notify` signs and delivers at least once. A subscription is itself a job: `tocsin
@@ -76,7 +76,17 @@ def notification() -> None:
     shell_complete=_complete.jobs,
     help="Job to watch.  [repeatable; default: all jobs in the subscription's namespace]",
 )
+@click.option(
+    "--destination",
+    metavar="NAME",
+    help="Send readable messages to this chat or e-mail destination of the notify worker.",
+)
 @click.option("--webhook", metavar="URL", help="POST events to this URL.")
+@click.option(
+    "--url-secret",
+    metavar="NAME",
+    help="Like --webhook, with the URL in this named secret of the notify worker.",
+)
 @click.option(
     "--secret",
     metavar="NAME",
@@ -90,6 +100,15 @@ def notification() -> None:
     callback=labels_callback,
     help="Header for --webhook, visible to anyone who can read the subscription.  [repeatable]",
 )
+@click.option(
+    "--secret-header",
+    "secret_headers",
+    multiple=True,
+    metavar="NAME=SECRET",
+    callback=labels_callback,
+    help="Webhook header whose value is a named secret of the notify worker.  [repeatable]",
+)
+@click.option("--escape-id", is_flag=True, help="Send dots in the webhook-id header as %2E.")
 @click.option(
     "--max-attempts",
     type=Whole(1, 1000),
@@ -110,7 +129,7 @@ def notification() -> None:
 @global_options
 @pass_settings
 def create(settings: Settings, /, *, name: str, **options: Any) -> None:
-    """Create a subscription that sends job events to a webhook or a command.
+    """Create a subscription that sends job events to chat, e-mail, a webhook or a command.
 
     A command receives the event as JSON on stdin. It runs on the notify worker, which must be
     started with --allow-commands.
@@ -118,6 +137,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
+      tocsin notification create chat --destination team-chat
       tocsin notification create billing/slow --on alert_raised --on alert_cleared --job report \\
           --webhook https://example.com/hook --header 'X-Team=pay'
       tocsin notification create pager --on dead_letter -- /usr/local/bin/page --team ops
@@ -141,6 +161,11 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         name=stored.name,
         text=lambda: click.echo(f"{sentence}: sends {_events(stored)} for {_watched(stored)}"),
     )
+    if options["secret"] and "." in stored.name and not options["escape_id"]:
+        _output.note(
+            "webhook-id will contain the dots of this name, which Standard Webhooks forbids: "
+            "add --escape-id if the receiver rejects them"
+        )
     if missing:
         _output.note(missing)
 
@@ -150,9 +175,12 @@ def _sender_needs(job: Job) -> str:
     target = _read(job)
     if target is None:
         return ""
-    if target.webhook is None:
-        return " --allow-commands"
-    return f" --secret {target.webhook.secret}=FILE" if target.webhook.secret else ""
+    hook = target.webhook
+    if hook is None:
+        return " --destinations-dir DIR" if target.destination else " --allow-commands"
+    if hook.url_secret or hook.secret_headers:
+        return " --secrets-dir DIR"
+    return f" --secret {job.name.partition('/')[0]}/{hook.secret}=FILE" if hook.secret else ""
 
 
 def _definition(name: str, options: Mapping[str, Any]) -> Job:
@@ -173,18 +201,21 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
 
 
 def _payload(options: Mapping[str, Any]) -> NotifyPayload:
-    webhook, command = options["webhook"], options["command"]
-    if (webhook is None) == (not command):
+    if sum(bool(options[key]) for key in ("webhook", "url_secret", "destination", "command")) != 1:
         raise click.UsageError(
-            "expected one destination: give --webhook URL, or a command after --"
+            "expected one destination: give --webhook URL, --url-secret NAME, --destination NAME, "
+            "or a command after --"
         )
-    if webhook is None and (options["secret"] or options["headers"]):
-        raise click.UsageError("--secret and --header need --webhook")
+    keys = ("url_secret", "secret", "headers", "secret_headers", "escape_id")
+    hook = {key: options[key] for key in keys if options[key]}
     try:
-        if webhook is None:
-            return NotifyPayload(command=tuple(command))
-        target = Webhook(url=webhook, headers=options["headers"], secret=options["secret"] or "")
-        return NotifyPayload(webhook=target)
+        if options["webhook"] or options["url_secret"]:
+            return NotifyPayload(webhook=Webhook(url=options["webhook"] or "", **hook))
+        if hook:
+            raise click.UsageError(
+                "--escape-id, --secret-header, --secret and --header need --webhook or --url-secret"
+            )
+        return NotifyPayload(command=options["command"], destination=options["destination"] or "")
     except NotifyPayloadError as error:
         raise click.UsageError(str(error)) from None
 
@@ -358,7 +389,9 @@ def _target(job: Job) -> str:
     payload = _read(job)
     if payload is None:
         return "(invalid payload)"
-    return payload.webhook.url if payload.webhook is not None else " ".join(payload.command)
+    if payload.webhook is not None:
+        return payload.webhook.url or f"URL in secret {payload.webhook.url_secret}"
+    return " ".join(payload.command) or f"destination {payload.destination}"
 
 
 def _read(job: Job) -> NotifyPayload | None:

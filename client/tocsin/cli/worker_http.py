@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +16,12 @@ from tocsin.cli._options import (
     labels_callback,
     pass_settings,
 )
-from tocsin.cli._worker_options import check_target, start_logging, worker_options
+from tocsin.cli._worker_options import (
+    check_target,
+    secrets_dir_option,
+    start_logging,
+    worker_options,
+)
 
 if TYPE_CHECKING:
     import ssl
@@ -23,42 +29,74 @@ if TYPE_CHECKING:
     from tocsin.workers._addresses import AddressPolicy
 
 
+_NETWORK_OPTIONS = (
+    click.option(
+        "--allow-network",
+        "networks",
+        multiple=True,
+        metavar="CIDR",
+        help="Also allow requests to this network, such as 10.1.0.0/16.  [repeatable; default: "
+        "public addresses only]",
+    ),
+    click.option(
+        "--allow-host",
+        "hosts",
+        multiple=True,
+        metavar="HOST",
+        help="Also allow this host or *.DOMAIN, whatever its address.  [repeatable]",
+    ),
+    click.option(
+        "--allow-private", is_flag=True, help="Allow requests to any address, including loopback."
+    ),
+    click.option(
+        "--ca",
+        type=READABLE_FILE,
+        metavar="FILE",
+        help="Trust the certificates in this PEM file instead of the system's.",
+    ),
+    click.option(
+        "--client-cert",
+        type=READABLE_FILE,
+        metavar="FILE",
+        help="Present this PEM certificate to HTTPS servers that ask for one.",
+    ),
+    click.option(
+        "--client-key",
+        type=READABLE_FILE,
+        metavar="FILE",
+        help="Unencrypted key of --client-cert.  [default: in the same file]",
+    ),
+    click.option(
+        "--proxy",
+        envvar="TOCSIN_PROXY",
+        metavar="URL",
+        help="Send requests through this HTTP or HTTPS proxy.  [default: $TOCSIN_PROXY]",
+    ),
+    click.option(
+        "--no-proxy",
+        multiple=True,
+        metavar="HOST",
+        help="Connect to this host or *.DOMAIN directly.  [repeatable]",
+    ),
+)
+
+
+def _network_options(command: Callable[..., None]) -> Callable[..., None]:
+    for option in reversed(_NETWORK_OPTIONS):
+        command = option(command)
+    return command
+
+
 @click.command("http", short_help="Send the requests of HTTP jobs.")
 @worker_options("default", "Maximum concurrent requests.")
-@click.option(
-    "--allow-network",
-    "networks",
-    multiple=True,
-    metavar="CIDR",
-    help="Also allow requests to this network, such as 10.1.0.0/16.  [repeatable; default: "
-    "public addresses only]",
-)
-@click.option(
-    "--allow-private", is_flag=True, help="Allow requests to any address, including loopback."
-)
-@click.option(
-    "--ca",
-    type=READABLE_FILE,
-    metavar="FILE",
-    help="Trust the certificates in this PEM file instead of the system's.",
-)
+@secrets_dir_option
+@_network_options
 @cluster_options
 @pass_settings
-def http_(
-    settings: Settings,
-    /,
-    *,
-    queues: Sequence[str],
-    slots: int,
-    worker_id: str | None,
-    networks: Sequence[str],
-    allow_private: bool,
-    ca: Path | None,
-) -> None:
+def http_(settings: Settings, /, **options: Any) -> None:
     """Send the requests of jobs with the handler `http`, until Ctrl-C.
 
-    The payload is a JSON object with url and, optionally, method, headers, body, expected_status,
-    retryable_status, timeout_s and redirects_max. Each request has the headers
+    Create such jobs with `tocsin job create --url`. Each request has the headers
     Tocsin-Fencing-Token, Idempotency-Key, Tocsin-Run and Tocsin-Attempt. Private addresses are
     blocked by default, because anyone who can create a job chooses the URL.
 
@@ -66,27 +104,39 @@ def http_(
     Examples:
       tocsin worker http
       tocsin worker http --allow-network 10.1.0.0/16 --queue web
-      tocsin job create ping --every 5m --handler http \\
-        --payload '{"url": "https://example.com/ping", "method": "POST"}'
+      tocsin worker http --proxy http://proxy.example.com:3128 --secrets-dir /etc/tocsin/secrets
     """
     from tocsin.workers.http import create_http_worker  # noqa: PLC0415 - needs grpc
 
-    policy, tls = _policy(networks, private=allow_private), _trusted(ca)
+    arguments = _worker_arguments(settings, options)
     start_logging()
     check_target(settings)
-    create_http_worker(
-        settings.target,
-        credentials=settings.credentials,
-        queues=queues,
-        slots=slots,
-        worker_id=worker_id,
-        policy=policy,
-        tls=tls,
-    ).run()
+    create_http_worker(settings.target, **arguments).run()
 
 
-def _policy(networks: Sequence[str], *, private: bool) -> AddressPolicy:
-    """The addresses that --allow-network and --allow-private allow."""
+def _worker_arguments(settings: Settings, options: Mapping[str, Any]) -> dict[str, Any]:
+    """The keyword arguments that both workers take."""
+    from tocsin.workers.http import Proxy  # noqa: PLC0415 - needs grpc
+
+    if options["no_proxy"] and not options["proxy"]:
+        raise click.UsageError("--no-proxy needs --proxy")
+    for host in (*options["hosts"], *options["no_proxy"]):
+        if not re.fullmatch(r"(\*\.)?\w[\w.-]*|[\da-f]*:[\da-f]*:[\da-f:]*", host, re.ASCII):
+            raise click.UsageError(f"{host!r} is not one host name, such as *.example.com")
+    try:
+        proxy = Proxy(options["proxy"], options["no_proxy"]) if options["proxy"] else None
+    except ValueError as error:
+        raise click.UsageError(f"--proxy: {error}") from None
+    return {
+        **{key: options[key] for key in ("queues", "slots", "worker_id", "secrets_dir")},
+        "credentials": settings.credentials,
+        "policy": _policy(options["networks"], options["hosts"], private=options["allow_private"]),
+        "tls": _tls(options["ca"], options["client_cert"], options["client_key"]),
+        "proxy": proxy,
+    }
+
+
+def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> AddressPolicy:
     import ipaddress  # noqa: PLC0415 - few commands need it
 
     from tocsin.workers._addresses import AddressPolicy  # noqa: PLC0415 - as above
@@ -95,55 +145,56 @@ def _policy(networks: Sequence[str], *, private: bool) -> AddressPolicy:
         allowed = tuple(ipaddress.ip_network(network) for network in networks)
     except ValueError as error:
         raise click.UsageError(f"--allow-network: {error}") from None
-    return AddressPolicy(allow_private=private, networks=allowed)
+    return AddressPolicy(allow_private=private, networks=allowed, hosts=hosts)
 
 
-def _trusted(ca: Path | None) -> ssl.SSLContext:
-    """What https connections trust."""
+def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     import ssl  # noqa: PLC0415 - few commands need it
 
     try:
-        return ssl.create_default_context(cafile=ca)
+        context = ssl.create_default_context(cafile=ca)
     except ssl.SSLError as error:
         raise click.UsageError(f"--ca: {ca} has no certificates in PEM format: {error}") from None
+    if cert is not None:
+        try:
+            context.load_cert_chain(cert, key, password="")  # never prompt
+        except OSError as error:
+            raise click.UsageError(
+                f"--client-cert: expected a PEM certificate and its unencrypted key: {error}"
+            ) from None
+    elif key is not None:
+        raise click.UsageError("--client-key needs --client-cert")
+    return context
 
 
-@click.command(short_help="Deliver notifications to webhooks and commands.")
+@click.command(short_help="Deliver notifications to chat, e-mail, webhooks and commands.")
 @click.option(
     "--secret",
     "secrets",
     multiple=True,
-    metavar="NAME=FILE",
+    metavar="[NAMESPACE/]NAME=FILE",
     callback=labels_callback,
-    help="Read the signing secret NAME from FILE.  [repeatable]",
+    help="Read a signing secret from FILE. With authentication, NAMESPACE is required.  "
+    "[repeatable]",
 )
 @click.option(
     "--allow-commands", is_flag=True, help="Run the commands of subscriptions on this machine."
 )
 @worker_options("notifications", "Maximum concurrent deliveries.")
+@secrets_dir_option
 @click.option(
-    "--allow-network",
-    "networks",
-    multiple=True,
-    metavar="CIDR",
-    help="Also allow requests to this network, such as 10.1.0.0/16.  [repeatable; default: "
-    "public addresses only]",
+    "--destinations-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Read the Apprise URLs of chat and e-mail destinations from DIR/NAMESPACE/NAME.",
 )
-@click.option(
-    "--allow-private", is_flag=True, help="Allow requests to any address, including loopback."
-)
-@click.option(
-    "--ca",
-    type=READABLE_FILE,
-    metavar="FILE",
-    help="Trust the certificates in this PEM file instead of the system's.",
-)
+@_network_options
 @cluster_options
 @pass_settings
 def notify(settings: Settings, /, **options: Any) -> None:
     """Deliver notifications until Ctrl-C. See `tocsin notification create`.
 
-    A secret is at least 16 bytes of text, or whsec_ followed by base64. It never leaves this
+    A --secret is whsec_ followed by base64, or at least 16 bytes of text. It never leaves this
     process. For redundancy, run two notify workers on different machines: if one fails, the other
     delivers its events.
 
@@ -152,26 +203,24 @@ def notify(settings: Settings, /, **options: Any) -> None:
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin worker notify --allow-commands --allow-network 10.1.0.0/16
     """
+    from tocsin._supervisor.pool import reap_orphans  # noqa: PLC0415 - few commands need it
     from tocsin.workers.notify import create_notify_worker  # noqa: PLC0415 - needs grpc
 
-    policy = _policy(options["networks"], private=options["allow_private"])
+    arguments = _worker_arguments(settings, options)
     start_logging()
     secrets = _secrets(options["secrets"])
     check_target(settings)
     try:
         sender = create_notify_worker(
             settings.target,
-            credentials=settings.credentials,
-            queues=options["queues"],
-            slots=options["slots"],
-            worker_id=options["worker_id"],
             secrets=secrets,
             allow_commands=options["allow_commands"],
-            policy=policy,
-            tls=_trusted(options["ca"]),
+            destinations_dir=options["destinations_dir"],
+            **arguments,
         )
     except ValueError as error:
         raise click.UsageError(f"--secret: {error}") from None
+    reap_orphans()
     sender.run()
 
 

@@ -25,10 +25,16 @@ class AddressPolicy:
     Attributes:
         allow_private: anything.
         networks: these.
+        hosts: these host names, whatever they resolve to; `*.example.com` matches subdomains.
     """
 
     allow_private: bool = False
     networks: Sequence[Network] = ()
+    hosts: Sequence[str] = ()
+
+    def for_host(self, host: str) -> AddressPolicy:
+        """The policy for the addresses of one host."""
+        return AddressPolicy(allow_private=True) if matches_host(host, self.hosts) else self
 
     def allows(self, address: str) -> bool:
         """Whether a numeric address may be connected to."""
@@ -58,12 +64,47 @@ def resolved(host: str, port: int, policy: AddressPolicy) -> list[tuple[int, tup
         if policy.allows(str(address[0]))
     ]
     if not allowed:
-        shown = ", ".join(sorted({str(address[0]) for _, _, _, _, address in found}))
-        subject = host if shown == host.strip("[]") else f"{host} resolves to {shown}, which"
-        raise AddressRefused(
-            f"{subject} is not public: start the worker with --allow-network to allow it"
-        )
+        raise _refused(host, {str(address[0]) for *_, address in found})
     return allowed
+
+
+def check_proxied(host: str, policy: AddressPolicy) -> None:
+    """Requires every address of a host to be allowed, because a proxy may choose any of them.
+
+    Raises:
+        AddressRefused: one is not.
+        OSError: the name does not resolve on this machine.
+    """
+    if policy.for_host(host).allow_private:
+        return
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise OSError(
+            f"cannot check the address of {host} ({error}); if only the proxy can resolve it, "
+            f"start the worker with --allow-host {host}"
+        ) from None
+    addresses = {str(address[0]) for *_, address in found}
+    if blocked := {address for address in addresses if not policy.allows(address)}:
+        raise _refused(host, blocked)
+
+
+def matches_host(host: str, patterns: Sequence[str]) -> bool:
+    """Whether a lower-case host name matches one of the patterns."""
+    # The zone of an IPv6 address is free text, and must not match as a domain.
+    name = host.partition("%")[0].removesuffix(".")
+    return any(
+        name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern
+        for pattern in map(str.lower, patterns)
+    )
+
+
+def _refused(host: str, addresses: set[str]) -> AddressRefused:
+    shown = ", ".join(sorted(addresses))
+    subject = host if shown == host.strip("[]") else f"{host} resolves to {shown}, which"
+    return AddressRefused(
+        f"{subject} is not public: start the worker with --allow-network to allow it"
+    )
 
 
 def _plain(address: Address) -> Address:

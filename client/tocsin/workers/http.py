@@ -12,9 +12,8 @@ import contextlib
 import email.utils
 import http.client
 import json
-import socket
+import re
 import ssl
-import threading
 import time
 import urllib.parse
 from collections.abc import Mapping, Sequence
@@ -22,26 +21,45 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import httpcore
+
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.fencing import http_headers
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
-from tocsin.workers._addresses import AddressPolicy, AddressRefused, resolved
-from tocsin.workers.http_payload import HANDLER, HttpPayload, HttpPayloadError, check_url, filled
+from tocsin.workers._addresses import AddressPolicy, AddressRefused
+from tocsin.workers._blocking import call_until_stopped
+from tocsin.workers._http_transport import Proxy, Response, Transport
+from tocsin.workers.http_payload import (
+    HANDLER,
+    HttpPayload,
+    HttpPayloadError,
+    check_url,
+    filled,
+    is_header_text,
+    quoted,
+)
+from tocsin.workers.secrets import PART_LENGTH_MIN, Masker, Secrets, invalid_secret, namespace_of
 
-__all__ = ["AddressPolicy", "create_http_worker", "run_http"]
+__all__ = ["AddressPolicy", "Proxy", "create_http_worker", "run_http"]
 
-READ_BYTES_MAX = 1024 * 1024  # of an answer; the rest is not waited for
-READ_BYTES = 64 * 1024
 BODY_BYTES_MAX = 8 * 1024  # of an answer that are kept in the result
 ERROR_BODY_BYTES = 1024  # of an answer that are shown with an error
 RETRY_AFTER_MAX = timedelta(hours=24)
 USER_AGENT = "tocsin-worker"
 
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
-_KEEPS_METHOD = frozenset({307, 308})
+_TIMEOUT_S_MAX = 366 * 86_400.0  # sockets and locks reject an infinite timeout
+_STOP_MARGIN_S = 1.0  # lets the attempt timeout be reported as such
+_FAILURES = (
+    OSError,
+    httpcore.NetworkError,
+    httpcore.ProtocolError,
+    httpcore.ProxyError,
+    httpcore.TimeoutException,
+)
 _FOR_ONE_ORIGIN = frozenset({"authorization", "cookie", "proxy-authorization"})
 
 
@@ -55,22 +73,27 @@ def create_http_worker(
     policy: AddressPolicy | None = None,
     tls: ssl.SSLContext | None = None,
     credentials: str | Path | None = None,
+    proxy: Proxy | None = None,
+    secrets_dir: str | Path | None = None,
 ) -> Worker:
     """A worker whose one handler, `http`, makes requests. Other arguments as for Worker.
 
     Args:
         policy: which addresses it may call; None: public ones.
-        tls: for https; None: what the machine trusts.
+        tls: for https, with any client certificate; None: what the machine trusts.
+        proxy: for all requests; None: connect directly.
+        secrets_dir: holds the secrets that jobs name, as `<namespace>/<name>`.
     """
     allowed = policy or AddressPolicy()
     secure = tls or ssl.create_default_context()
+    secrets = Secrets(secrets_dir)
 
     def handle(context: Context, payload: bytes) -> dict[str, Any]:
         try:
             request = HttpPayload.from_json_bytes(payload)
         except (HttpPayloadError, TypeError) as error:
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
-        return run_http(context, request, policy=allowed, tls=secure)
+        return run_http(context, request, policy=allowed, tls=secure, proxy=proxy, secrets=secrets)
 
     worker = Worker(
         endpoints,
@@ -91,11 +114,17 @@ def run_http(
     policy: AddressPolicy | None = None,
     tls: ssl.SSLContext | None = None,
     body: bytes | None = None,
+    proxy: Proxy | None = None,
+    secrets: Secrets | None = None,
+    mask: Sequence[str] = (),
+    host_only: bool = False,
 ) -> dict[str, Any]:
     """Makes a request and waits for its answer; blocks the calling thread.
 
     Args:
         body: sent as it is, in place of the payload's.
+        mask: values to mask in the result and in errors, besides those of secret headers.
+        host_only: whether errors omit the path and query of URLs.
 
     Returns:
         {"status": 200, "url": the last one asked, "body": text, "body_truncated": whether it was
@@ -104,240 +133,170 @@ def run_http(
     Raises:
         AttemptFailed: kind `http-N` for an unexpected status N, retryable as the job says and not
             before Retry-After; `connect-failed`, `tls-failed`, `request-timed-out`, `bad-response`,
-            retryable; `address-refused`, `bad-redirect`, not retryable.
+            `proxy-failed`, `secret-missing`, `secret-invalid`, retryable; `address-refused`,
+            `bad-redirect`, `payload-invalid`, not retryable.
         Cancelled, LeaseLost, TimedOut, Draining: it was stopped.
     """
-    secure = tls or ssl.create_default_context()
-    return _Call(context, payload, policy or AddressPolicy(), secure, body).run()
+    began = time.monotonic()
+    values = _values(context)
+    secret = _secret_headers(context, payload, secrets or Secrets())
+    headers = merge_headers(
+        {"User-Agent": USER_AGENT, "Accept-Encoding": "identity"},
+        http_headers(context),
+        {name: filled(text, values) for name, text in payload.headers.items()},
+        secret,
+    )
+    if body is None and payload.body is not None:
+        body = filled(payload.body, values).encode()
+    url = filled(payload.url, values, in_url=True)
+    timeout_s = min(payload.timeout_s or _TIMEOUT_S_MAX, context.remaining() + _STOP_MARGIN_S)
+    transport = Transport(
+        policy or AddressPolicy(), tls or ssl.create_default_context(), proxy, timeout_s
+    )
+    masker = Masker(_spellings([*mask, *secret.values()]))
+    call = _Call(payload, url, masker, host_only=host_only)
+    try:
+        response = call_until_stopped(
+            context, lambda: call.follow(transport, headers, body), timeout_s
+        )
+    except AddressRefused as error:
+        raise Permanent(masker.mask(str(error)), kind="address-refused") from None
+    except HttpPayloadError as error:  # placeholders made the URL too long
+        raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
+    except _FAILURES as error:
+        # The cause is dropped because its text is not masked.
+        raise call.failure(error, time.monotonic() - began) from None
+    finally:
+        transport.abort()
+    return call.result(response, time.monotonic() - began)
+
+
+def merge_headers(*layers: Mapping[str, str]) -> dict[str, str]:
+    """Merges headers. A later one replaces an earlier one, regardless of case."""
+    merged = {name.lower(): (name, text) for layer in layers for name, text in layer.items()}
+    return dict(merged.values())
+
+
+def _secret_headers(context: Context, payload: HttpPayload, secrets: Secrets) -> dict[str, str]:
+    headers = {}
+    for header, name in payload.secret_headers.items():
+        headers[header] = secrets.get(namespace_of(context), name)
+        if not is_header_text(headers[header]):
+            raise invalid_secret(name, "must be one line of Latin-1 text, at most 8 KiB")
+    return headers
+
+
+def _spellings(values: Sequence[str]) -> list[str]:
+    """The forms in which a server might echo secrets, such as a token without `Bearer`."""
+    words = [word for value in values for word in value.split() if len(word) >= PART_LENGTH_MIN]
+    return [
+        form
+        for text in (*values, *words)
+        for form in (text, json.dumps(text)[1:-1], urllib.parse.quote(text, safe=""))
+    ]
 
 
 class _Call:
-    """One request with its redirects, and what cuts it short."""
+    """One request with its redirects, and how its outcome is reported."""
 
-    def __init__(
-        self,
-        context: Context,
-        payload: HttpPayload,
-        policy: AddressPolicy,
-        tls: ssl.SSLContext,
-        body: bytes | None,
-    ) -> None:
-        self._body = body
-        self._context = context
+    def __init__(self, payload: HttpPayload, url: str, masker: Masker, *, host_only: bool) -> None:
         self._payload = payload
-        self._policy = policy
-        self._tls = tls
-        self._values = _values(context)
-        self._lock = threading.Lock()
-        self._socket: socket.socket | None = None
-        self._cut = False
-        self._late = False
-        self._began = time.monotonic()
-        self._end = self._began + min(payload.timeout_s, context.remaining())
+        self._method = payload.method
+        self._url = url
+        self._mask = masker.mask
+        self._host_only = host_only
 
-    def run(self) -> dict[str, Any]:
-        clock = threading.Timer(max(0.0, self._end - self._began), self._time_up)
-        clock.daemon = True
-        forget = self._context.on_stop(lambda cause: self._cut_off())
-        clock.start()
-        try:
-            return self._follow()
-        except AddressRefused as error:
-            raise Permanent(str(error), kind="address-refused") from None
-        except (OSError, http.client.HTTPException, ValueError) as error:
-            self._context.check()  # why it was cut, if it was
-            raise self._failed(error) from error
-        finally:
-            clock.cancel()
-            forget()
-
-    def _follow(self) -> dict[str, Any]:
+    def follow(self, transport: Transport, headers: dict[str, str], body: bytes | None) -> Response:
         payload = self._payload
-        method, body = payload.method, payload.body
-        headers = {name: filled(text, self._values) for name, text in payload.headers.items()}
-        url = filled(payload.url, self._values, in_url=True)
-        sent = None if body is None else filled(body, self._values).encode()
-        if self._body is not None:
-            sent = self._body
-        for left in range(payload.redirects_max, -1, -1):
-            status, location, retry_after, data, truncated = self._ask(method, url, headers, sent)
-            if status not in _REDIRECTS or payload.redirects_max == 0 or not location:
-                return self._judged(url, status, retry_after, data, truncated)
-            if left == 0:
-                break
-            target = self._redirected(url, location)
-            if _origin(target) != _origin(url):
-                headers = {n: v for n, v in headers.items() if n.lower() not in _FOR_ONE_ORIGIN}
-            if status not in _KEEPS_METHOD and method not in ("GET", "HEAD"):
-                method, sent = "GET", None
-                headers = {n: v for n, v in headers.items() if n.lower() != "content-type"}
-            url = target
-        raise Permanent(f"more than {payload.redirects_max} redirects", kind="bad-redirect")
-
-    def _ask(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None
-    ) -> tuple[int, str, str, bytes, bool]:
-        """Status, Location, Retry-After, the body's beginning, and whether there is more of it."""
-        parts = check_url(url)
-        assert parts.hostname is not None, "checked"
-        secure = parts.scheme == "https"
-        port = parts.port or (443 if secure else 80)
-        connection = _Connection(
-            parts.hostname, port, sock=self._connect(parts.hostname, port, secure)
+        for _ in range(payload.redirects_max + 1):
+            response = transport.send(self._method, self._url, headers, body)
+            location = _location(response)
+            if not location or payload.redirects_max == 0:
+                return response
+            target = self._redirect_target(location)
+            dropped: set[str] = set()
+            if _origin(target) != _origin(self._url):
+                dropped.update(_FOR_ONE_ORIGIN, map(str.lower, payload.secret_headers))
+            if _becomes_get(self._method, response.status):
+                self._method, body = "GET", None
+                dropped.update(n for n in map(str.lower, headers) if n.startswith("content-"))
+            headers = {name: text for name, text in headers.items() if name.lower() not in dropped}
+            self._url = target
+        raise Permanent(
+            f"more than {payload.redirects_max} redirects (redirects_max); the next is to "
+            f"{self._display(self._url)}",
+            kind="bad-redirect",
         )
+
+    def _redirect_target(self, location: str) -> str:
         try:
-            target = urllib.parse.urlunsplit(("", "", parts.path or "/", parts.query, ""))
-            connection.putrequest(method, target, skip_host=True, skip_accept_encoding=True)
-            for name, value in {**self._own_headers(parts, body), **headers}.items():
-                connection.putheader(name, value)
-            connection.endheaders(body)
-            response = connection.getresponse()
-            data, truncated = _read(response)
-            if self._cut:
-                raise TimeoutError("aborted while reading the response")
-            return (
-                response.status,
-                response.getheader("Location", ""),
-                response.getheader("Retry-After", ""),
-                data,
-                truncated,
-            )
-        finally:
-            connection.close()
-
-    def _own_headers(self, parts: urllib.parse.SplitResult, body: bytes | None) -> dict[str, str]:
-        headers = {
-            "Host": parts.netloc,
-            "User-Agent": USER_AGENT,
-            "Accept-Encoding": "identity",
-            "Connection": "close",
-            **http_headers(self._context),
-        }
-        if body is not None:
-            headers["Content-Length"] = str(len(body))
-        return headers
-
-    def _connect(self, host: str, port: int, secure: bool) -> socket.socket:
-        """A connection to one of the allowed addresses, tried in turn."""
-        error: OSError | None = None
-        for family, address in resolved(host, port, self._policy):
-            raw = socket.socket(family, socket.SOCK_STREAM)
-            try:
-                self._use(raw)
-                raw.connect(address)
-                if not self._policy.allows(str(raw.getpeername()[0])):
-                    raise AddressRefused(
-                        f"the connected address of {host} differs from its resolved address"
-                    )
-                if not secure:
-                    return raw
-                wrapped = self._tls.wrap_socket(
-                    raw, server_hostname=host, do_handshake_on_connect=False
-                )
-                self._use(wrapped)
-                wrapped.do_handshake()
-                return wrapped
-            except BaseException as failed:
-                self._close()
-                if isinstance(failed, ssl.SSLError) or not isinstance(failed, OSError) or self._cut:
-                    raise
-                error = failed
-        raise error or OSError("the host name did not resolve to any address")
-
-    def _redirected(self, url: str, location: str) -> str:
-        target = urllib.parse.urldefrag(urllib.parse.urljoin(url, location)).url
-        try:
-            parts = check_url(target)
-        except HttpPayloadError as error:
-            raise Permanent(f"redirected to an invalid URL: {error}", kind="bad-redirect") from None
-        if urllib.parse.urlsplit(url).scheme == "https" and parts.scheme != "https":
+            target = urllib.parse.urljoin(self._url, location).partition("#")[0]
+            scheme = check_url(target).scheme
+        except ValueError:
+            raise Permanent(
+                f"redirected to an invalid URL: {self._display(location)}", kind="bad-redirect"
+            ) from None
+        if _origin(self._url)[0] == "https" and scheme != "https":
             raise Permanent("redirected from https to http", kind="bad-redirect")
         return target
 
-    # Being cut short
+    def result(self, response: Response, elapsed_s: float) -> dict[str, Any]:
+        status = response.status
+        data = self._mask(response.text()).encode()
+        if self._payload.is_expected(status):
+            text = data[:BODY_BYTES_MAX].decode("utf-8", "ignore")
+            truncated = len(data) > BODY_BYTES_MAX
+            return _result(status, self._mask(self._url), text, truncated, int(elapsed_s * 1_000))
+        reason = http.client.responses.get(status, "")
+        message = f"{self._method} {self._display(self._url)} returned {status} {reason}".rstrip()
+        if location := _location(response):
+            with contextlib.suppress(ValueError):
+                location = urllib.parse.urljoin(self._url, location)
+            message += f", a redirect to {self._display(location)}"
+            if not self._host_only:
+                message += "; use that URL, or set redirects_max (--redirects-max) to follow it"
+        excerpt = data[:ERROR_BODY_BYTES].decode("utf-8", "ignore").strip()
+        retryable = self._payload.is_retryable(status)
+        retry_after = response.headers.get("retry-after", "")
+        raise AttemptFailed(
+            f"{message}\n{excerpt}" if excerpt else message,
+            kind=f"http-{status}",
+            retryable=retryable,
+            retry_after=_retry_after(retry_after) if retryable else None,
+        )
 
-    def _use(self, sock: socket.socket) -> None:
-        """From now on this is the socket to cut."""
-        with self._lock:
-            self._socket = sock
-            if self._cut:
-                raise TimeoutError("aborted before the request was sent")
-            sock.settimeout(max(0.001, self._end - time.monotonic()))
+    def failure(self, error: Exception, elapsed_s: float) -> AttemptFailed:
+        kind, problem = "connect-failed", self._mask(str(error))[:ERROR_BODY_BYTES]
+        limit_s = self._payload.timeout_s
+        if isinstance(error, TimeoutError | httpcore.TimeoutException):
+            kind, problem = "request-timed-out", f"no response within {elapsed_s:.0f} s"
+            if limit_s is not None and elapsed_s >= limit_s:
+                problem = f"no response within {limit_s:g} s, the job's timeout_s"
+        elif any(isinstance(cause, ssl.SSLError) for cause in error.args):
+            kind = "tls-failed"
+        elif isinstance(error, httpcore.ProxyError):
+            kind, problem = "proxy-failed", f"proxy error: {problem}"
+        elif isinstance(error, httpcore.ProtocolError):
+            kind, problem = "bad-response", f"invalid HTTP response: {problem}"
+        return AttemptFailed(f"{self._method} {self._display(self._url)}: {problem}", kind=kind)
 
-    def _close(self) -> None:
-        with self._lock:
-            if self._socket is not None:
-                self._socket.close()
-
-    def _time_up(self) -> None:
-        self._late = True
-        self._cut_off()
-
-    def _cut_off(self) -> None:
-        """Ends what waits on the socket, whichever thread does; may be called again."""
-        with self._lock:
-            self._cut = True
-            if self._socket is not None:
-                with contextlib.suppress(OSError):
-                    # Past the TLS layer, which another thread may be using.
-                    socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
-
-    # Judging
-
-    def _judged(
-        self, url: str, status: int, retry_after: str, data: bytes, truncated: bool
-    ) -> dict[str, Any]:
-        text = data.decode("utf-8", "replace")
-        if not self._payload.is_expected(status):
-            shown = text[:ERROR_BODY_BYTES].strip()
-            reason = http.client.responses.get(status, "")
-            message = f"{self._payload.method} {url} returned {status} {reason}".rstrip()
-            retryable = self._payload.is_retryable(status)
-            raise AttemptFailed(
-                f"{message}\n{shown}" if shown else message,
-                kind=f"http-{status}",
-                retryable=retryable,
-                retry_after=_retry_after(retry_after) if retryable else None,
-            )
-        return _result(status, url, text, truncated, int((time.monotonic() - self._began) * 1_000))
-
-    def _failed(self, error: BaseException) -> AttemptFailed:
-        what = f"{self._payload.method} {self._payload.url}"
-        if self._late or isinstance(error, TimeoutError):
-            seconds = self._end - self._began
-            return AttemptFailed(
-                f"{what}: no response within {seconds:g} s", kind="request-timed-out"
-            )
-        if isinstance(error, ssl.SSLError):
-            return AttemptFailed(f"{what}: {error}", kind="tls-failed")
-        if isinstance(error, http.client.HTTPException | ValueError):
-            told = f"{type(error).__name__}: {error}"
-            return AttemptFailed(f"{what}: invalid HTTP response: {told}", kind="bad-response")
-        return AttemptFailed(f"{what}: {error}", kind="connect-failed")
+    def _display(self, url: str) -> str:
+        if self._host_only:
+            origin = re.match(r"\w+://[^/?#]*", url)
+            url = origin[0] if origin else "another URL"
+        return self._mask(url)[:1024]
 
 
-class _Connection(http.client.HTTPConnection):
-    """On a socket that is connected already."""
-
-    def __init__(self, host: str, port: int, *, sock: socket.socket) -> None:
-        super().__init__(host, port)
-        self.sock = sock
-        self.auto_open = 0  # never another one by itself
+def _location(response: Response) -> str:
+    """The target of a redirect, or "". Servers often send it as raw UTF-8."""
+    if response.status not in _REDIRECTS:
+        return ""
+    return quoted(response.headers.get("location", "").encode("latin-1"))
 
 
-def _read(response: http.client.HTTPResponse) -> tuple[bytes, bool]:
-    """The beginning of a body, and whether there is more."""
-    kept = bytearray()
-    size = 0
-    while size < READ_BYTES_MAX:
-        data = response.read1(READ_BYTES)
-        if not data:
-            if response.length:
-                raise http.client.IncompleteRead(bytes(kept), response.length)
-            return bytes(kept), size > len(kept)
-        size += len(data)
-        kept += data[: BODY_BYTES_MAX - len(kept)]
-    return bytes(kept), True
+def _becomes_get(method: str, status: int) -> bool:
+    """Whether a redirect changes the method (RFC 9110, section 15.4)."""
+    return (status == 303 and method != "HEAD") or (status in (301, 302) and method == "POST")
 
 
 def _result(status: int, url: str, text: str, truncated: bool, duration_ms: int) -> dict[str, Any]:
@@ -392,5 +351,5 @@ def _shown(time: datetime | None) -> str:
 
 
 def _origin(url: str) -> tuple[str, str | None, int | None]:
-    parts = urllib.parse.urlsplit(url)
+    parts = check_url(url)
     return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)

@@ -3,7 +3,7 @@
     {"url": "https://example.com/report?day={{nominal_time}}", "method": "POST",
      "headers": {"Content-Type": "application/json"}, "body": "{\"run\": \"{{run}}\"}",
      "expected_status": ["2xx"], "retryable_status": [408, 425, 429, "5xx"],
-     "timeout_s": 30, "redirects_max": 0}
+     "timeout_s": 30, "redirects_max": 0, "secret_headers": {"Authorization": "api-token"}}
 
 Only `url` is needed. Names in double braces stand for what the attempt knows, in the URL (after the
 host), in headers and in the body. Nothing here opens a connection.
@@ -13,12 +13,14 @@ from __future__ import annotations
 
 import json
 import re
+import string
 import urllib.parse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
+from tocsin.workers.secrets import NAME_RULE, is_secret_name
 
 HANDLER = "http"
 METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"})
@@ -60,6 +62,7 @@ _OWN_HEADERS = frozenset(
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}")
 _PLACE = re.compile(r"\{\{\s*([A-Za-z_]*)\s*\}\}")
 _STATUS_CLASS = re.compile(r"[1-5]xx")
+_HOST_LABELS = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 _NO_BODY = frozenset({"GET", "HEAD"})
 
 
@@ -74,8 +77,10 @@ class HttpPayload:
     Attributes:
         expected_status: of an answer that is success: numbers, or classes such as "2xx".
         retryable_status: of a failure after which another attempt can help.
-        timeout_s: for the whole request with its redirects, seconds.
+        timeout_s: for the whole request with its redirects, seconds. With None, or without the key
+            in JSON, only the attempt timeout applies.
         redirects_max: how many are followed; 0: a redirect is an answer like any other.
+        secret_headers: by header, the name of the worker's secret that holds its value.
 
     Raises:
         HttpPayloadError: a part is not as described.
@@ -87,14 +92,16 @@ class HttpPayload:
     body: str | None = None
     expected_status: Sequence[int | str] = ("2xx",)
     retryable_status: Sequence[int | str] = (408, 425, 429, "5xx")
-    timeout_s: float = 30.0
+    timeout_s: float | None = 30.0
     redirects_max: int = 0
+    secret_headers: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         check_url(self.url)
         if self.method not in METHODS:
             raise _wrong("method", self.method, f"one of {', '.join(sorted(METHODS))}")
-        self._check_headers()
+        _check_headers("headers", self.headers)
+        self._check_secret_headers()
         if self.body is not None:
             if not isinstance(self.body, str):
                 raise _wrong("body", self.body, "text")
@@ -103,7 +110,9 @@ class HttpPayload:
             _check_places("body", self.body)
         _check_statuses("expected_status", self.expected_status)
         _check_statuses("retryable_status", self.retryable_status)
-        if not _is_number(self.timeout_s) or not 0 < self.timeout_s <= TIMEOUT_S_MAX:
+        if self.timeout_s is not None and not (
+            _is_number(self.timeout_s) and 0 < self.timeout_s <= TIMEOUT_S_MAX
+        ):
             raise _wrong("timeout_s", self.timeout_s, f"above 0, at most {TIMEOUT_S_MAX:g}")
         if type(self.redirects_max) is not int or not 0 <= self.redirects_max <= REDIRECTS_MAX:
             raise _wrong("redirects_max", self.redirects_max, f"0 to {REDIRECTS_MAX}")
@@ -123,6 +132,7 @@ class HttpPayload:
             raise HttpPayloadError(f"{unknown[0]}: unknown field; valid fields: {known}")
         if "url" not in value:
             raise HttpPayloadError("url: required field is missing")
+        value.setdefault("timeout_s", None)
         return cls(**value)
 
     def to_json_bytes(self) -> bytes:
@@ -131,6 +141,10 @@ class HttpPayload:
             name: getattr(self, name) for name in sorted(self.__dataclass_fields__)
         }
         value["headers"] = dict(self.headers)
+        value["secret_headers"] = dict(self.secret_headers)
+        for name in ("secret_headers", "timeout_s"):
+            if not value[name]:  # 0.1.0 workers reject unknown keys and a null timeout
+                del value[name]
         for name in ("expected_status", "retryable_status"):
             value[name] = list(value[name])
         return json.dumps(value, ensure_ascii=False, sort_keys=True).encode()
@@ -141,31 +155,44 @@ class HttpPayload:
     def is_retryable(self, status: int) -> bool:
         return _has(self.retryable_status, status)
 
-    def _check_headers(self) -> None:
-        if not isinstance(self.headers, Mapping):
-            raise _wrong("headers", self.headers, "an object with string values")
-        if len(self.headers) > HEADERS_MAX:
-            raise _wrong("headers", f"{len(self.headers)} headers", f"at most {HEADERS_MAX}")
-        for name, value in self.headers.items():
-            where = f"headers.{name}"
-            if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
-                raise _wrong("headers", name, "a valid header name")
-            if name.lower() in _OWN_HEADERS or name.lower().startswith("tocsin-"):
-                raise _wrong(where, value, "none: the worker sets this header itself")
-            if not isinstance(value, str) or not _is_header_text(value):
-                raise _wrong(
-                    where, value, f"at most {HEADER_LENGTH_MAX} Latin-1 characters on one line"
-                )
-            _check_places(where, value)
+    def _check_secret_headers(self) -> None:
+        if not isinstance(self.secret_headers, Mapping) or not all(
+            map(is_secret_name, self.secret_headers.values())
+        ):
+            # Not quoted: a common mistake is to give the value instead of its name.
+            raise HttpPayloadError(f"secret_headers: expected {NAME_RULE} for each header")
+        _check_headers("secret_headers", self.secret_headers)
+        plain = {name.lower() for name in self.headers}
+        for name in self.secret_headers:
+            if name.lower() in plain:
+                raise HttpPayloadError(f"secret_headers: {name} is also given as a plain header")
+
+
+def _check_headers(key: str, headers: object) -> None:
+    if not isinstance(headers, Mapping):
+        raise _wrong(key, headers, "an object with string values")
+    if len(headers) > HEADERS_MAX:
+        raise _wrong(key, f"{len(headers)} headers", f"at most {HEADERS_MAX}")
+    for name, value in headers.items():
+        where = f"{key}.{name}"
+        if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
+            raise _wrong(key, name, "a valid header name")
+        if name.lower() in _OWN_HEADERS or name.lower().startswith("tocsin-"):
+            raise _wrong(where, value, "none: the worker sets this header itself")
+        if not isinstance(value, str) or not is_header_text(value):
+            raise _wrong(
+                where, value, f"at most {HEADER_LENGTH_MAX} Latin-1 characters on one line"
+            )
+        _check_places(where, value)
 
 
 def check_url(url: object) -> urllib.parse.SplitResult:
-    """The parts of a URL that may be called. Raises HttpPayloadError."""
+    """The parts of a URL that may be called, encoded as ASCII. Raises HttpPayloadError."""
     allowed = f"an http or https URL of at most {URL_LENGTH_MAX} printable characters"
     if not isinstance(url, str) or len(url) > URL_LENGTH_MAX:
         raise _wrong("url", url, allowed)
     plain = _PLACE.sub("x", url)
-    if not plain.isascii() or any(character <= " " or character == "\x7f" for character in plain):
+    if not plain.isprintable() or " " in plain:
         raise _wrong("url", url, f"{allowed}; percent-encode other characters")
     try:
         parts = urllib.parse.urlsplit(url)
@@ -179,7 +206,30 @@ def check_url(url: object) -> urllib.parse.SplitResult:
     if "{" in parts.netloc or "}" in parts.netloc:
         raise _wrong("url", url, "a host without placeholders")
     _check_places("url", url)
-    return parts
+    try:
+        netloc = _ascii_netloc(parts.netloc)
+    except ValueError:
+        raise _wrong("url", url, "a valid host name") from None
+    return parts._replace(netloc=netloc, path=quoted(parts.path), query=quoted(parts.query))
+
+
+def quoted(text: str | bytes) -> str:
+    """Percent-encodes whatever is not visible ASCII, and keeps existing escapes."""
+    return urllib.parse.quote(text, safe=string.punctuation)
+
+
+def _ascii_netloc(netloc: str) -> str:
+    if netloc.startswith("[") and netloc.isascii():
+        return netloc
+    host, colon, port = netloc.partition(":")
+    host = urllib.parse.unquote(host)
+    if not host.isascii():
+        import idna  # noqa: PLC0415 - large tables that few URLs need
+
+        host = idna.encode(host, uts46=True).decode()
+    if not _HOST_LABELS.fullmatch(host):
+        raise ValueError(host)
+    return host + colon + port
 
 
 def filled(text: str, values: Mapping[str, str], *, in_url: bool = False) -> str:
@@ -212,7 +262,7 @@ def _has(statuses: Sequence[int | str], status: int) -> bool:
     return status in statuses or f"{status // 100}xx" in statuses
 
 
-def _is_header_text(value: str) -> bool:
+def is_header_text(value: str) -> bool:
     try:
         value.encode("latin-1")
     except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""The sender of notifications: a worker that posts events to webhooks, or gives them to commands.
+"""The sender of notifications: a worker that delivers events to webhooks, commands and people.
 
 A notification is a run like any other, so what is not delivered is tried again, by whichever sender
 is there, and a sender that dies in between repeats it: at least once. Receivers tell repeats apart
@@ -17,15 +17,18 @@ from pathlib import Path
 from typing import Any
 
 from tocsin import webhooks
+from tocsin._transport.channel import resolve
 from tocsin.client import Endpoints
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed, Permanent
+from tocsin.errors import AttemptFailed, ConfigError, Permanent
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.workers._addresses import AddressPolicy
-from tocsin.workers.http import run_http
+from tocsin.workers._destinations import Destinations
+from tocsin.workers.http import Proxy, merge_headers, run_http
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import HANDLER, QUEUE, NotifyPayload, NotifyPayloadError, Webhook
+from tocsin.workers.secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers.shell import run_shell
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -33,8 +36,12 @@ __all__ = ["VERSION", "body_of", "create_notify_worker"]
 
 VERSION = 1  # of the body
 TEST = "test"  # the event of a subscription that was triggered by hand
-# Whoever answers so may answer otherwise once somebody has mended it; the events wait for that.
-RETRYABLE_STATUS = ("3xx", "4xx", "5xx")
+# An event still matters once the receiver is fixed. Only 410 Gone asks the sender to stop.
+RETRYABLE_STATUS: Sequence[int | str] = (
+    "3xx",
+    *(status for status in range(400, 500) if status != 410),
+    "5xx",
+)
 
 
 def create_notify_worker(
@@ -50,18 +57,26 @@ def create_notify_worker(
     tls: ssl.SSLContext | None = None,
     clock: Callable[[], float] = time.time,
     credentials: str | Path | None = None,
+    proxy: Proxy | None = None,
+    secrets_dir: str | Path | None = None,
+    destinations_dir: str | Path | None = None,
 ) -> Worker:
     """A worker whose one handler, `notify`, delivers notifications. Other arguments as for Worker.
 
     Args:
-        secrets: by name, for subscriptions that name one; text, or `whsec_` and base64.
+        secrets: signing secrets by `namespace/name`; `whsec_` and base64, or text. On a cluster
+            without authentication, a bare name serves all namespaces.
         allow_commands: whether it runs commands that subscriptions ask for.
         policy: which addresses it may call; None: public ones.
         tls: for https; None: what the machine trusts.
         clock: unix seconds, for timestamps.
+        proxy: for webhooks; None: connect directly.
+        secrets_dir: holds signing secrets, URLs and header values, as `<namespace>/<name>`.
+        destinations_dir: holds Apprise URLs, as `<namespace>/<name>`.
 
     Raises:
-        ValueError: a secret is too short, or not base64 after `whsec_`.
+        ValueError: a secret is too short, is not base64 after `whsec_`, or needs a namespace.
+        ConfigError: destinations need Apprise, which is not installed.
     """
     known = dict(secrets or {})
     for name, secret in known.items():
@@ -69,6 +84,14 @@ def create_notify_worker(
             webhooks.key_of(secret)
         except ValueError as error:
             raise ValueError(f"secret {name}: {error}") from None
+        if "/" not in name and _authenticates(endpoints, credentials):
+            raise ValueError(
+                f"secret {name}: with authentication, a secret belongs to one namespace; "
+                f"name it NAMESPACE/{name}"
+            )
+    signing = Secrets(secrets_dir, known)
+    sendable = Secrets(secrets_dir)  # without `secrets`, which must never leave this process
+    destinations = None if destinations_dir is None else Destinations(destinations_dir)
     allowed = policy or AddressPolicy()
     secure = tls or ssl.create_default_context()
 
@@ -77,6 +100,13 @@ def create_notify_worker(
             target = NotifyPayload.from_json_bytes(payload)
         except (NotifyPayloadError, TypeError) as error:
             raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
+        if target.destination:
+            if destinations is None:
+                raise AttemptFailed(
+                    "this sender has no destinations: start it with --destinations-dir DIR",
+                    kind="secret-missing",
+                )
+            return destinations.send(context, target.destination)
         body = body_of(context)
         if target.webhook is None:
             if not allow_commands:
@@ -87,17 +117,28 @@ def create_notify_worker(
             return _run(context, target.command, body)
         hook = target.webhook
         request = HttpPayload(
-            url=hook.url,
+            url=hook.url or _secret_url(context, hook.url_secret, sendable),
             method="POST",
-            headers={
-                "Content-Type": "application/json",
-                **hook.headers,
-                **_signed(context, hook, body, known, int(clock())),
-            },
+            headers=merge_headers(
+                {"Content-Type": "application/json"},
+                hook.headers,
+                _signed(context, hook, body, signing, int(clock())),
+            ),
+            secret_headers=hook.secret_headers,
             timeout_s=hook.timeout_s,
             retryable_status=RETRYABLE_STATUS,
         )
-        return run_http(context, request, policy=allowed, tls=secure, body=body)
+        return run_http(
+            context,
+            request,
+            policy=allowed,
+            tls=secure,
+            body=body,
+            proxy=proxy,
+            secrets=sendable,
+            mask=url_parts(request.url) if hook.url_secret else (),
+            host_only=True,
+        )
 
     worker = Worker(
         endpoints,
@@ -139,21 +180,37 @@ def body_of(context: Context) -> bytes:
     return json.dumps(value, ensure_ascii=False).encode()
 
 
+def _authenticates(endpoints: Endpoints, credentials: str | Path | None) -> bool:
+    try:
+        return resolve(endpoints, credentials).credentials is not None
+    except ConfigError:  # reported when the worker starts, unless the test kit connects it
+        return bool(credentials)
+
+
+def _secret_url(context: Context, name: str, secrets: Secrets) -> str:
+    try:
+        return Webhook(url=secrets.get(namespace_of(context), name).strip()).url
+    except NotifyPayloadError:
+        raise invalid_secret(name, "is not an http or https URL without a user name") from None
+
+
 def _signed(
-    context: Context, hook: Webhook, body: bytes, secrets: Mapping[str, str], timestamp: int
+    context: Context, hook: Webhook, body: bytes, secrets: Secrets, timestamp: int
 ) -> dict[str, str]:
+    key = context.idempotency_key
+    message_id = key.replace(".", "%2E") if hook.escape_id else key
     if not hook.secret:
-        return {
-            webhooks.ID_HEADER: context.idempotency_key,
-            webhooks.TIMESTAMP_HEADER: str(timestamp),
-        }
-    if hook.secret not in secrets:
-        raise AttemptFailed(
-            f"this sender has no secret {hook.secret!r}: start it with --secret {hook.secret}=FILE",
-            kind="secret-missing",
-        )
-    secret = secrets[hook.secret]
-    return webhooks.sign(secret, context.idempotency_key, body, timestamp=timestamp)
+        return {webhooks.ID_HEADER: message_id, webhooks.TIMESTAMP_HEADER: str(timestamp)}
+    namespace = namespace_of(context)
+    try:
+        secret = secrets.get(namespace, hook.secret)
+    except AttemptFailed as error:
+        hint = f"or start it with --secret {namespace}/{hook.secret}=FILE"
+        raise AttemptFailed(f"{error}; {hint}", kind=error.kind) from None
+    try:
+        return webhooks.sign(secret, message_id, body, timestamp=timestamp)
+    except ValueError as error:
+        raise invalid_secret(hook.secret, f"cannot sign: {error}") from None
 
 
 def _run(context: Context, command: Sequence[str], body: bytes) -> dict[str, Any]:

@@ -1,6 +1,8 @@
 """What a subscription for the handler `notify` carries: where its notifications go.
 
     {"webhook": {"url": "https://example.com/hook", "secret": "ops", "headers": {}, "timeout_s": 9}}
+    {"webhook": {"url_secret": "hook-url", "secret_headers": {"Authorization": "hook-token"}}}
+    {"destination": "team-chat"}
     {"command": ["/usr/local/bin/page", "--team", "ops"]}
 
 `secret` names one of the secrets that the sender was started with; the secret itself is known to
@@ -10,12 +12,12 @@ the sender and the receiver alone. Nothing here opens a connection or runs anyth
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
+from tocsin.workers import secrets
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
 HANDLER = "notify"
@@ -23,8 +25,7 @@ QUEUE = "notifications"
 ARGUMENTS_MAX = 64
 ARGUMENT_CHARS_MAX = 4_096
 TIMEOUT_S = 30.0
-SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_NAME_ALLOWED = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
+SECRET_NAME = secrets.SECRET_NAME
 _SIGNED_HEADERS = "webhook-"
 
 
@@ -40,43 +41,60 @@ class Webhook:
         headers: sent beside the sender's own. Whoever may read the job sees them.
         secret: name of the sender's secret that signs them; empty: they are not signed.
         timeout_s: for the whole request.
+        url_secret: name of the secret that holds the URL, instead of `url`.
+        secret_headers: by header, the name of the secret that holds its value.
+        escape_id: whether dots in `webhook-id`, which Standard Webhooks forbids, become `%2E`.
 
     Raises:
         NotifyPayloadError: a part is not as described.
     """
 
-    url: str
+    url: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     secret: str = ""
     timeout_s: float = TIMEOUT_S
+    url_secret: str = ""
+    secret_headers: Mapping[str, str] = field(default_factory=dict)
+    escape_id: bool = False
 
     def __post_init__(self) -> None:
+        _check_name("webhook.secret", self.secret)
+        _check_name("webhook.url_secret", self.url_secret)
+        if (self.url == "") == (self.url_secret == ""):
+            raise NotifyPayloadError("webhook.url: expected exactly one of url and url_secret")
+        if not isinstance(self.escape_id, bool):
+            raise NotifyPayloadError("webhook.escape_id: expected true or false")
         try:
-            HttpPayload(url=self.url, method="POST", headers=self.headers, timeout_s=self.timeout_s)
+            HttpPayload(
+                url="https://secret.invalid" if self.url_secret else self.url,
+                headers=self.headers,
+                secret_headers=self.secret_headers,
+                timeout_s=self.timeout_s,
+            )
         except HttpPayloadError as error:
             raise NotifyPayloadError(f"webhook.{error}") from None
-        for name in self.headers:
+        for name in (*self.headers, *self.secret_headers):
             if name.lower().startswith(_SIGNED_HEADERS):
                 raise NotifyPayloadError(f"webhook.headers: {name} is reserved for the sender")
+        if "content-type" in map(str.lower, self.secret_headers):
+            raise NotifyPayloadError("webhook.secret_headers: Content-Type cannot be a secret")
         for where, text in (("url", self.url), *self.headers.items()):
             if "{{" in text:
                 raise NotifyPayloadError(f"webhook.{where}: placeholders are not supported here")
-        if not isinstance(self.secret, str) or (
-            self.secret and not SECRET_NAME.fullmatch(self.secret)
-        ):
-            raise NotifyPayloadError(f"webhook.secret: expected {_NAME_ALLOWED}")
 
 
 @dataclass(frozen=True, kw_only=True)
 class NotifyPayload:
-    """Where the notifications of a subscription go: to a webhook, or to a command."""
+    """Where the notifications of a subscription go: a webhook, a command or a destination."""
 
     webhook: Webhook | None = None
     command: Sequence[str] = ()
+    destination: str = ""
 
     def __post_init__(self) -> None:
-        if (self.webhook is None) == (not self.command):
-            raise NotifyPayloadError("expected exactly one of webhook and command")
+        _check_name("destination", self.destination)
+        if sum(map(bool, (self.webhook, self.command, self.destination))) != 1:
+            raise NotifyPayloadError("expected exactly one of webhook, command and destination")
         if isinstance(self.command, str) or not isinstance(self.command, Sequence):
             raise NotifyPayloadError("command: expected a list of a program and its arguments")
         if len(self.command) > ARGUMENTS_MAX:
@@ -92,15 +110,16 @@ class NotifyPayload:
     def to_json_bytes(self) -> bytes:
         """As bytes; equal payloads give equal bytes."""
         value: dict[str, Any] = {}
-        if self.webhook is None:
+        if self.destination:
+            value["destination"] = self.destination
+        elif self.webhook is None:
             value["command"] = list(self.command)
         else:
-            hook = self.webhook
+            # Defaults are omitted, because older workers reject unknown keys.
             value["webhook"] = {
-                "url": hook.url,
-                **({"headers": dict(hook.headers)} if hook.headers else {}),
-                **({"secret": hook.secret} if hook.secret else {}),
-                **({"timeout_s": hook.timeout_s} if hook.timeout_s != TIMEOUT_S else {}),
+                key: dict(part) if isinstance(part, Mapping) else part
+                for key, part in vars(self.webhook).items()
+                if (part != TIMEOUT_S if key == "timeout_s" else part)
             }
         return json.dumps(value, ensure_ascii=False, sort_keys=True).encode()
 
@@ -115,10 +134,15 @@ class NotifyPayload:
         hook = value.get("webhook")
         if hook is not None:
             _check_keys("webhook", hook, Webhook)
-            if "url" not in hook:
-                raise NotifyPayloadError("webhook.url: required field is missing")
             hook = Webhook(**hook)
-        return cls(webhook=hook, command=value.get("command", ()))
+        return cls(
+            webhook=hook, command=value.get("command", ()), destination=value.get("destination", "")
+        )
+
+
+def _check_name(where: str, name: object) -> None:
+    if name != "" and not secrets.is_secret_name(name):
+        raise NotifyPayloadError(f"{where}: expected {secrets.NAME_RULE}")
 
 
 def _check_keys(where: str, value: Any, kind: type[NotifyPayload | Webhook]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import stat
+import urllib.parse
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -95,6 +96,17 @@ def invalid_secret(name: str, problem: str) -> AttemptFailed:
 
 def _missing(key: str, hint: str) -> AttemptFailed:
     return AttemptFailed(f"this worker has no secret {key!r}: {hint}", kind="secret-missing")
+
+
+def url_parts(url: str) -> list[str]:
+    """A secret URL and the parts of it that a server or an error message might repeat."""
+    authority, path = re.findall(r"([^/?]*)(.*)", url.partition("://")[2])[0]
+    parts = [path, *re.split(r"[/?&=]", path)]
+    if not url.startswith("http"):  # some Apprise URLs have a token in place of the host
+        parts.append(authority.rpartition("@")[2])
+    parts = [part for part in parts if len(part) >= PART_LENGTH_MIN]
+    parts.append(authority.rpartition("@")[0].rpartition(":")[2])  # a password of any length
+    return [url, *parts, *map(urllib.parse.unquote, parts)]
 
 
 class Masker:
