@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Protocol, TypeVar
 
 SLICE_MS = 4  # of work between two turns of the event loop
+SHARED_SLICE_MS = 20  # the same for all tasks of a `SharedSlice` together
 STEPS_PER_CHECK = 32  # cheap steps between two clock readings
 
 _T = TypeVar("_T")
@@ -61,3 +62,42 @@ class TimeSlice:
 
     async def _yield(self) -> None:
         await asyncio.sleep(0)
+
+
+class SharedSlice:
+    """Limits the time that many tasks together compute in one turn of the event loop.
+
+    Each task awaits `admit` before a bounded step, such as handling one frame.
+    """
+
+    def __init__(self, clock: ElapsedClock) -> None:
+        self._elapsed_ms = clock.elapsed_ms
+        self._end_ms: int | None = None  # None until the first step of a turn
+        self._arrivals = 0
+        self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+
+    async def admit(self) -> None:
+        """Returns in a turn that has time left. Waiting tasks resume in order of arrival."""
+        arrival = self._arrivals = self._arrivals + 1
+        while self._end_ms is not None and self._elapsed_ms() >= self._end_ms:
+            next_turn = asyncio.get_running_loop().create_future()
+            self._waiting.append((arrival, next_turn))
+            await next_turn
+        if self._end_ms is None:
+            self._end_ms = self._elapsed_ms() + SHARED_SLICE_MS
+            asyncio.get_running_loop().call_soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        if not waiting:
+            self._end_ms = None
+            return
+        # The slice stays expired until just before they resume, so no newcomer can use it up.
+        asyncio.get_running_loop().call_soon(self._resume)
+        for _, next_turn in sorted(waiting):
+            if not next_turn.done():
+                next_turn.set_result(None)
+
+    def _resume(self) -> None:
+        self._end_ms = self._elapsed_ms() + SHARED_SLICE_MS
+        asyncio.get_running_loop().call_soon(self._end_turn)

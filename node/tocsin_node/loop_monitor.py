@@ -1,0 +1,128 @@
+"""Measures how late the event loop runs, and logs the cause of each long stall.
+
+A timer on the loop measures the lag. A thread samples the loop's stack while the timer is overdue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+import sys
+import threading
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+TICK_S = 0.05
+STALL_S = 0.2  # lag from which a warning is logged
+SAMPLE_S = 0.1
+FRAMES_LOGGED = 6
+
+log = logging.getLogger(__name__)
+
+
+class StallCause(enum.StrEnum):
+    CPU = "cpu"  # this process was computing
+    BLOCKED = "blocked"  # the loop waited in a system call, such as a disk write
+    HOST = "host"  # the process was frozen, or waited for a processor
+
+
+class Usage(NamedTuple):
+    """Seconds, as running totals or as the difference of two readings."""
+
+    wall: float
+    cpu: float  # of all threads, since any of them can hold the interpreter lock
+    runnable: float  # the loop's thread waited for a processor
+    frozen: float  # the sampling thread did not run either
+
+    def cause(self) -> StallCause:
+        host = max(self.runnable, self.frozen - self.cpu)
+        shares = {
+            StallCause.CPU: self.cpu,
+            StallCause.HOST: host,
+            StallCause.BLOCKED: self.wall - TICK_S - self.cpu - host,
+        }
+        return max(shares, key=shares.__getitem__)
+
+
+class LoopMonitor:
+    """Watches the loop on which `run` is awaited.
+
+    Args:
+        observe: called on each tick with the lag in seconds, and with its cause if it is a stall.
+    """
+
+    def __init__(self, observe: Callable[[float, StallCause | None], None] | None = None) -> None:
+        self._observe = observe
+        self._tick_s = time.monotonic()
+        self._sampler = self._tick_s, 0.0  # when it last ran, and its total delay until then
+        self._stacks: Counter[str] = Counter()  # sampled since the last tick
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        stop = threading.Event()
+        arguments = threading.get_ident(), stop
+        threading.Thread(
+            target=self._sample, args=arguments, name="loop-monitor", daemon=True
+        ).start()
+        try:
+            before = self._usage()
+            while True:
+                self._tick_s, self._stacks = before.wall, Counter()
+                await asyncio.sleep(TICK_S)
+                now = self._usage()
+                self._report(Usage(*(new - old for new, old in zip(now, before, strict=True))))
+                before = now
+        finally:
+            stop.set()
+
+    def _usage(self) -> Usage:
+        now_s = time.monotonic()
+        return Usage(now_s, time.process_time(), _runnable_s(), self._frozen_s(now_s))
+
+    def _frozen_s(self, now_s: float) -> float:
+        sampled_s, frozen_s = self._sampler
+        return frozen_s + max(0.0, now_s - sampled_s - SAMPLE_S)
+
+    def _report(self, used: Usage) -> None:
+        lag_s = max(0.0, used.wall - TICK_S)
+        cause = used.cause() if lag_s >= STALL_S else None
+        if self._observe is not None:
+            self._observe(lag_s, cause)
+        if cause is not None:
+            stacks = self._stacks.copy().most_common(1)
+            log.warning(
+                "event loop stalled for %d ms (cause: %s; CPU used: %d ms)%s",
+                lag_s * 1_000,
+                cause,
+                used.cpu * 1_000,
+                f" in {stacks[0][0]}" if stacks else "",
+            )
+
+    def _sample(self, thread_id: int, stop: threading.Event) -> None:
+        while not stop.wait(SAMPLE_S):
+            now_s = time.monotonic()
+            self._sampler = now_s, self._frozen_s(now_s)
+            if now_s - self._tick_s > 2 * TICK_S:
+                self._stacks[_stack_of(thread_id)] += 1
+
+
+def _stack_of(thread_id: int) -> str:
+    frames = traceback.walk_stack(sys._current_frames().get(thread_id))
+    return " < ".join(
+        f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
+        for frame, _ in islice(frames, FRAMES_LOGGED)
+    )
+
+
+def _runnable_s() -> float:
+    """Total time that the calling thread has waited on a run queue; 0 if the kernel omits it."""
+    try:
+        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
+    except (OSError, IndexError, ValueError):
+        return 0.0
