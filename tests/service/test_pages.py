@@ -15,7 +15,6 @@ from tocsin_node.service import _pages
 from tocsin_node.service._pages import (
     BUCKET_MAX,
     PAGE_BYTES_MAX,
-    SLICE_MS,
     TURNS_BETWEEN,
     Page,
     Slices,
@@ -23,6 +22,7 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
+from tocsin_node.slicing import SLICE_MS
 
 
 def test_a_token_leads_back_to_its_position() -> None:

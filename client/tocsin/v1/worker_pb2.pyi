@@ -270,6 +270,7 @@ class Hello(_message.Message):
     HELD_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     READS_GROUPS_FIELD_NUMBER: _builtins.int
+    READS_COLUMNS_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """For people; 1..128 characters, e.g. host and process id. Required."""
     instance_id: _builtins.str
@@ -286,6 +287,8 @@ class Hello(_message.Message):
     """It reads `Assignments.groups`, `CompletionAcks.rest_applied` and `Several`. A worker that does not say so is
     told of each run by an item, which costs both sides more.
     """
+    reads_columns: _builtins.bool
+    """It also reads the optional columns of `Assignments.Group`. Needs `reads_groups`."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Queues to take runs from; default `default`."""
@@ -315,10 +318,11 @@ class Hello(_message.Message):
         held: _abc.Iterable[Global___Lease] | None = ...,
         incarnation: _builtins.str = ...,
         reads_groups: _builtins.bool = ...,
+        reads_columns: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -584,6 +588,11 @@ class Assignments(_message.Message):
         RUNS_FIELD_NUMBER: _builtins.int
         JOB_UIDS_FIELD_NUMBER: _builtins.int
         PAYLOADS_FIELD_NUMBER: _builtins.int
+        HANDLERS_FIELD_NUMBER: _builtins.int
+        QUEUES_FIELD_NUMBER: _builtins.int
+        MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
+        ATTEMPT_TIMEOUTS_MS_FIELD_NUMBER: _builtins.int
+        DUE_TIMES_MS_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def common(self) -> Global___Assignments.Item:
             """What they have in common: an item without name of the run, payload and idempotency key."""
@@ -600,6 +609,28 @@ class Assignments(_message.Message):
         def payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
             """Empty: none has any."""
 
+        @_builtins.property
+        def handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """This and the following columns are sent only if Hello says `reads_columns`. Each is empty, or
+            has one value per run that replaces the field of `common`.
+            """
+
+        @_builtins.property
+        def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """Replaces `queue`."""
+
+        @_builtins.property
+        def max_attempts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `max_attempts`."""
+
+        @_builtins.property
+        def attempt_timeouts_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `attempt_timeout`, in milliseconds."""
+
+        @_builtins.property
+        def due_times_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `due_time`, in milliseconds since the Unix epoch."""
+
         def __init__(
             self,
             *,
@@ -607,10 +638,15 @@ class Assignments(_message.Message):
             runs: _abc.Iterable[_builtins.str] | None = ...,
             job_uids: _abc.Iterable[_builtins.int] | None = ...,
             payloads: _abc.Iterable[_builtins.bytes] | None = ...,
+            handlers: _abc.Iterable[_builtins.str] | None = ...,
+            queues: _abc.Iterable[_builtins.str] | None = ...,
+            max_attempts: _abc.Iterable[_builtins.int] | None = ...,
+            attempt_timeouts_ms: _abc.Iterable[_builtins.int] | None = ...,
+            due_times_ms: _abc.Iterable[_builtins.int] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["common", b"common"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["common", b"common", "job_uids", b"job_uids", "payloads", b"payloads", "runs", b"runs"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeouts_ms", b"attempt_timeouts_ms", "common", b"common", "due_times_ms", b"due_times_ms", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

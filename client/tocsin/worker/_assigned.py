@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 
 from tocsin import _convert
 from tocsin.v1 import worker_pb2
@@ -22,6 +24,16 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "upstream_run": lambda item: item.upstream_run,
     "event": _convert.optional_event,
 }
+# The optional columns of a group that replace them.
+_COLUMNS = {
+    "handler": "handlers",
+    "queue": "queues",
+    "max_attempts": "max_attempts",
+    "due_time": "due_times_ms",
+}
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_Group = worker_pb2.Assignments.Group
+_NO_GROUP = _Group()
 
 
 class Terms:
@@ -29,27 +41,38 @@ class Terms:
 
     Attributes:
         item: as it came; for many, without what each has for itself.
-        duration, timeout: of the lease and of the attempt, in seconds.
+        duration: of the lease, in seconds.
+        handlers, timeouts: one per run; attempt timeouts are in seconds.
         known: fields of a context that need not be looked up: those that each run needs, and what
             one of them has asked for, since the others will ask for the same.
     """
 
-    __slots__ = ("attempt", "duration", "handler", "item", "known", "timeout", "token")
+    __slots__ = ("_group", "attempt", "duration", "handlers", "item", "known", "timeouts", "token")
 
-    def __init__(self, item: worker_pb2.Assignments.Item) -> None:
+    def __init__(self, item: worker_pb2.Assignments.Item, group: _Group = _NO_GROUP) -> None:
         self.item = item
+        self._group = group
+        count = len(group.runs) or 1
         self.attempt = item.lease.attempt
         self.token = item.lease.fencing_token
-        self.handler = item.handler
+        self.handlers = group.handlers[:] or [item.handler] * count
         self.duration = _convert.seconds(item.lease_duration)
-        self.timeout = _convert.seconds(item.attempt_timeout) or float("inf")
+        own = [ms / 1_000 or math.inf for ms in group.attempt_timeouts_ms[:]]
+        self.timeouts = own or [_convert.seconds(item.attempt_timeout) or math.inf] * count
         self.known: dict[str, object] = {"attempt": self.attempt, "fencing_token": self.token}
 
-    def field(self, name: str) -> object:
-        """One of `FIELDS`."""
+    def field(self, name: str, index: int) -> object:
+        """One of `FIELDS`, for the run at an index of the group."""
+        if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
+            own = column[index]
+            return _EPOCH + timedelta(milliseconds=own) if name == "due_time" else own
         value = self.known[name] = FIELDS[name](self.item)
         return value
 
+    def idempotency_key(self, run: str, index: int) -> str:
+        uids = self._group.job_uids
+        return f"{run}#{uids[index]}" if uids else self.item.idempotency_key
 
-# A run with its lease: terms, payload, and uid of its job; 0: the item has the idempotency key.
+
+# A run's lease, terms and payload, and its index in its group.
 Assigned = tuple[Lease, Terms, bytes, int]

@@ -52,6 +52,7 @@ NO_THREAD = "no-thread"
 UNREPORTABLE = _process.UNREPORTABLE
 
 _NO_ARGUMENTS = (b"{}", b"")
+_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 _Function = Callable[..., Any]
 
 
@@ -187,7 +188,7 @@ class Attempt(Control):
     """
 
     __slots__ = (
-        *("__weakref__", "_clock", "_handler", "_host", "_job_uid", "_lease", "_payload"),
+        *("__weakref__", "_clock", "_handler", "_host", "_index", "_lease", "_payload"),
         *("_details", "_terms", "_timeout_time", "name"),
     )
 
@@ -197,7 +198,7 @@ class Attempt(Control):
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
-        lease, self._terms, self._payload, self._job_uid = assigned
+        lease, self._terms, self._payload, self._index = assigned
         self._lease = lease
         self.name = lease.key[0]
         self._handler = handler
@@ -236,10 +237,9 @@ class Attempt(Control):
 
     def field(self, name: str) -> object:
         if name in FIELDS:
-            return self._terms.field(name)
+            return self._terms.field(name, self._index)
         if name == "idempotency_key":
-            uid = self._job_uid
-            return f"{self.name}#{uid}" if uid else self._terms.item.idempotency_key
+            return self._terms.idempotency_key(self.name, self._index)
         if name == "job":
             return self.name.rpartition("/")[0]
         if name == "worker_id":
@@ -256,34 +256,39 @@ class Attempt(Control):
     # Plain functions
 
     def run_sync(self) -> None:
-        """Calls the handler on this thread."""
+        """Calls the handler on this thread. The thread runner delivers the report."""
         self._lease.begun = now = self._clock()
-        if now - self._lease.received > START_WITHIN:
-            self.end(self._unstarted())
-            return
         handler = self._known_handler()
+        report: Report
         try:
-            result = self._in_process(handler) if handler.in_process else self._on_thread(handler)
-        except BaseException as error:
-            self.end(self.from_error(error))
-        else:
-            if handler.in_process:
-                self.end(self._with_details(Item(lease=wire_lease(self._lease), result=result)))
+            if now - self._lease.received > START_WITHIN:
+                report = self._unstarted()
+            elif handler.in_process:
+                result = self._in_process(handler)
+                report = self._with_details(Item(lease=wire_lease(self._lease), result=result))
             else:
-                self.end(result)
+                report = self._on_thread(handler)
+        except BaseException as error:
+            report = self.from_error(error)
+        self._host.ends.add([(self._lease, report)])
+
+    def no_thread(self, error: RuntimeError) -> None:
+        log.error("%s: could not start a thread: %s", self.name, error)
+        message = f"worker {self._host.worker_id} could not start a thread: {error}"
+        self.end(self.failed(NO_THREAD, message, retryable=True))
 
     def _on_thread(self, handler: Handler) -> bytes:
         context = self.context()
         call = self._call(handler, context)
-        with context.entered():
-            context.check()
-            interrupt = Interrupt(self) if handler.interrupt else None
-            try:
-                value = call()
-            finally:
-                if interrupt is not None:
-                    interrupt.close()
-            return encoded_result(value, raw=handler.raw)
+        enter(context)  # the thread runner gives each call its own context variables
+        context.check()
+        interrupt = Interrupt(self) if handler.interrupt else None
+        try:
+            value = call()
+        finally:
+            if interrupt is not None:
+                interrupt.close()
+        return encoded_result(value, raw=handler.raw)
 
     def _in_process(self, handler: Handler) -> bytes:
         is_real = self._clock is boottime
@@ -529,7 +534,7 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
         result = value
     else:
         try:
-            result = json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+            result = _to_json(value).encode()
         except (TypeError, ValueError) as error:
             raise AttemptFailed(
                 f"the handler's result is not JSON serializable: {error}",

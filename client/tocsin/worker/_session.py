@@ -18,7 +18,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import compress, repeat
+from itertools import compress
 from typing import Protocol
 
 from tocsin import _convert
@@ -298,6 +298,7 @@ class Session:
         self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
         self._credit_sent = float("-inf")
         self._assigned = 0  # since then
+        self._assigned_time = float("-inf")  # of the first of them
         self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
         self._drain_sent = False
 
@@ -313,6 +314,7 @@ class Session:
             held=self._to_be_kept(),
             incarnation=self._incarnation,
             reads_groups=True,
+            reads_columns=True,
         )
 
     def _to_be_kept(self) -> list[worker_pb2.Lease]:
@@ -405,46 +407,37 @@ class Session:
         now = self._clock()
         self._assign_seq = frame.seq
         for item in frame.items:
-            self._hold(Terms(item), [item.lease.run], [item.payload], [0], now)
+            self._hold(Terms(item), [item.lease.run], [item.payload], now)
         for group in frame.groups:
             # By slices, since to walk through a list of a message costs a call for each item.
-            runs = group.runs[:]
+            runs = group.runs[: len(group.job_uids)]
             payloads = group.payloads[:] or [b""] * len(runs)
-            self._hold(Terms(group.common), runs, payloads, group.job_uids[:], now)
+            self._hold(Terms(group.common, group), runs, payloads, now)
         if self._drain_reason is not None:
             self._release_waiting()
         self._start_waiting()
         self._wake_if_due()
 
     def _hold(
-        self,
-        terms: Terms,
-        runs: Sequence[str],
-        payloads: Sequence[bytes],
-        job_uids: Sequence[int],
-        now: float,
+        self, terms: Terms, runs: Sequence[str], payloads: Sequence[bytes], now: float
     ) -> None:
-        """Takes runs that the leader has just given, but for those that are known already."""
-        token = terms.token
-        keys = [(run, token) for run in runs]
-        known = (self.table.keys(), self._running.keys(), self._unacknowledged.keys())
-        is_usual = len(runs) == len(set(runs)) == len(payloads) == len(job_uids)
-        if not (is_usual and all(some.isdisjoint(keys) for some in known)):
-            # Each of the new ones once, and only with all that belongs to it.
-            new = {
-                key: (payload, job_uid)
-                for key, payload, job_uid in zip(keys, payloads, job_uids, strict=False)
-                if not any(key in some for some in known)
-            }
-            keys = list(new)
-            payloads = [payload for payload, _ in new.values()]
-            job_uids = [job_uid for _, job_uid in new.values()]
-        for older in self.table.older(keys):  # which a later token for the same run has ended
+        """Takes newly assigned runs, skipping repeats and runs that a column has no value for."""
+        token, timeouts = terms.token, terms.timeouts
+        count = min(len(runs), len(payloads), len(timeouts), len(terms.handlers))
+        indexes = {(runs[index], token): index for index in range(count)}
+        for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
+            for key in known & indexes.keys():
+                del indexes[key]
+        for older in self.table.older(indexes):  # which a later token for the same run has ended
             self._lose(older)
         leases = self.table.assign(
-            keys, terms.attempt, duration=terms.duration, timeout=terms.timeout, now=now
+            indexes, terms.attempt, duration=terms.duration, timeout=timeouts[0], now=now
         )
-        self._waiting.extend(zip(leases, repeat(terms), payloads, job_uids, strict=False))
+        for lease, index in zip(leases, indexes.values(), strict=True):
+            lease.timeout = timeouts[index]
+            self._waiting.append((lease, terms, payloads[index], index))
+        if not self._assigned:
+            self._assigned_time = now
         self._unnamed.extend(leases)
         self._assigned += len(leases)
 
@@ -677,8 +670,9 @@ class Session:
             return float("inf")
         if self._credit is not None:
             more = credit[0] - (self._credit[0] - self._assigned)
-            if 0 <= more * 4 < credit[0]:
-                return self._credit_sent + COALESCE_LITTLE
+            if 0 <= more * 4 < max(1, credit[0]):
+                # It mostly confirms assignments, which the reports of short runs will do anyway.
+                return max(self._credit_sent + COALESCE_LITTLE, self._assigned_time + COALESCE)
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:

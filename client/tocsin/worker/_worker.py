@@ -1,6 +1,6 @@
 """A worker: takes runs from the leader, calls the handlers, and reports how each attempt ended.
 
-Async handlers run on the loop of whoever serves; each sync one gets a thread for its attempt. The
+Async handlers run on the loop of whoever serves; plain ones run on reused threads. The
 session with the leader has a thread and a loop of its own (`_session`), so user code that blocks
 cannot starve heartbeats. The worker decides nothing about a run: whether a report still counts, and
 whether there is another attempt, is for the cluster to say.
@@ -31,10 +31,9 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.errors import ConfigError
 from tocsin.worker import _process, _signals
-from tocsin.worker._assigned import Assigned, Terms
+from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
     HANDLER_MISSING,
-    NO_THREAD,
     Attempt,
     Handler,
     Host,
@@ -43,6 +42,7 @@ from tocsin.worker._attempt import (
 )
 from tocsin.worker._executor import Handover, Runner
 from tocsin.worker._session import Ended, Identity, Session, boottime
+from tocsin.worker._threads import ThreadRunner
 
 __all__ = ["Retry", "Worker"]
 
@@ -289,6 +289,7 @@ class Worker:
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
         self._host = Host(self.worker_id, self._setting, session.save, ends)
+        self._threads = ThreadRunner(ends.send)
         runner = Runner(self._host.tell)
         self._begun = Handover(
             self._loop.call_soon_threadsafe, lambda some: runner.add(itertools.chain(*some))
@@ -361,38 +362,25 @@ class Worker:
         host = self._host
         attempts: list[Attempt] = []
         calls: list[Attempt] = []  # of async handlers
-        terms: Terms | None = None
-        handler: Handler | None = None
-        is_async = False
+        blocking: list[Attempt] = []
         for each in assigned:
-            if each[1] is not terms:
-                terms = each[1]
-                handler = self._handlers.get(terms.handler)
-                is_async = handler is not None and handler.is_async
+            name = each[1].handlers[each[3]]
+            handler = self._handlers.get(name)
             attempt = Attempt(each, handler, host)
             attempts.append(attempt)
-            if is_async:
+            if handler is not None and handler.is_async:
                 calls.append(attempt)
             elif handler is not None:
-                self._start_thread(attempt)
+                blocking.append(attempt)
             else:
-                log.error("%s: this worker has no handler called %r", attempt.name, terms.handler)
-                message = f"worker {self.worker_id} has no handler called {terms.handler!r}"
+                log.error("%s: this worker has no handler called %r", attempt.name, name)
+                message = f"worker {self.worker_id} has no handler called {name!r}"
                 attempt.end(attempt.failed(HANDLER_MISSING, message, retryable=True))
         if calls:
             self._begun.put(calls)
+        if blocking:
+            self._threads.add(blocking)
         return attempts
-
-    def _start_thread(self, attempt: Attempt) -> None:
-        thread = threading.Thread(
-            target=attempt.run_sync, name=f"tocsin-{attempt.name}", daemon=True
-        )
-        try:
-            thread.start()
-        except RuntimeError as error:  # the machine gives no further ones
-            log.error("%s: could not start a thread: %s", attempt.name, error)
-            message = f"worker {self.worker_id} could not start a thread: {error}"
-            attempt.end(attempt.failed(NO_THREAD, message, retryable=True))
 
 
 def _check_encodable(name: str, text: str) -> None:

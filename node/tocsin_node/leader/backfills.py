@@ -17,6 +17,7 @@ from tocsin_node.core.rules.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
 
 _OWN = RequestKey("", b"")
 # Something came in between: the next look tells.
@@ -40,7 +41,7 @@ class Backfills(LeaderLoop):
 
     async def _pass(self) -> None:
         """One piece of each backfill that has room for it, or sleeps until something changes."""
-        took = False
+        took, time_slice = False, TimeSlice(self._replica.clock)
         for change in list(self._replica.state.wide_active.values()):
             if change.kind is not WideKind.BACKFILL:
                 continue
@@ -49,7 +50,7 @@ class Backfills(LeaderLoop):
                 took = True
                 (result,) = await self._replica.execute_many([command], reserved=True)
                 await self._note(change, result)
-            await asyncio.sleep(0)  # a piece at a time between other work
+            await time_slice.pause_if_expired()
         if not took:
             await self._wake.wait(None)
 

@@ -25,10 +25,10 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
 
 PIECE_MAX = 200  # names that one piece deals with: applying it is one step of the event loop
 PIECE_DECISIONS_MAX = 1_000  # occurrences that the steps of one piece settle, but for the last step
-SLICE_MS = 4  # planning between two turns of the event loop
 SCAN_NAMES = 5_000  # looked at between two turns of the event loop
 
 log = logging.getLogger(__name__)
@@ -121,10 +121,8 @@ class Wide(LeaderLoop):
         """The names after the cursor, put in order a bounded number at a time."""
         names = list(WALKS[change.kind].names(self._replica.state, change))
         sorted_parts = []
-        for at in range(0, len(names), SCAN_NAMES):
-            later = (name for name in names[at : at + SCAN_NAMES] if name > change.cursor)
-            sorted_parts.append(sorted(later))
-            await asyncio.sleep(0)
+        async for part in TimeSlice(self._replica.clock).parts(names, SCAN_NAMES):
+            sorted_parts.append(sorted(name for name in part if name > change.cursor))
         return heapq.merge(*sorted_parts)
 
     async def _deal_with(self, change: BulkOperation, names: list[str]) -> None:
@@ -149,7 +147,7 @@ class Wide(LeaderLoop):
         walk, clock = WALKS[change.kind], self._replica.clock
         batch: dict[str, Command] = {}
         weight = 0
-        began_ms = clock.elapsed_ms()
+        time_slice = TimeSlice(clock)
         waiting = iter(names)
         for name in waiting:
             command = self._step(walk, change, name)
@@ -158,9 +156,7 @@ class Wide(LeaderLoop):
                 weight += walk.weight(command)
                 if weight >= PIECE_DECISIONS_MAX:
                     break
-            if clock.elapsed_ms() - began_ms >= SLICE_MS:
-                await asyncio.sleep(0)
-                began_ms = clock.elapsed_ms()
+            await time_slice.pause_if_expired()
         return batch, list(islice(waiting, None))
 
     def _step(self, walk: Walk, change: BulkOperation, name: str) -> Command | None:

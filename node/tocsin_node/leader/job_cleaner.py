@@ -7,14 +7,14 @@ here in slices. What is left to do follows from the state, so the next leader go
 from __future__ import annotations
 
 import logging
-from itertools import islice
 
 from tocsin_node.core.command import CancelDeleted
-from tocsin_node.core.model import FINAL_STATES, Job
+from tocsin_node.core.model import FINAL_STATES
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.jobs import DELETED_RUNS_MAX
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
 
 log = logging.getLogger(__name__)
 
@@ -34,8 +34,13 @@ class JobCleaner(LeaderLoop):
     async def _pass(self) -> None:
         """Cancels one slice of each deleted job, or sleeps until one is deleted."""
         state = self._replica.state
-        slices = [self._slice(state.jobs[name]) for name in list(state.tombstones)]
-        found = [command for command in slices if command.names]
+        found: list[CancelDeleted] = []
+        time_slice = TimeSlice(self._replica.clock)
+        for name in list(state.tombstones):
+            if name in state.tombstones:
+                job = state.jobs[name]
+                if names := await self._runs_to_cancel(name, time_slice):
+                    found.append(CancelDeleted(name, job.uid, names))
         if not found:
             await self._wake.wait(None)
             return
@@ -46,12 +51,15 @@ class JobCleaner(LeaderLoop):
                     "cannot cancel the runs of deleted job %s: %s", command.job, result.message
                 )
 
-    def _slice(self, job: Job) -> CancelDeleted:
-        runs = self._replica.state.runs
-        names = self._replica.state.runs_by_job.get(job.name, ())
-        left = (
-            name
-            for name in names
-            if runs[name].state not in FINAL_STATES and not runs[name].cancel_requested
-        )
-        return CancelDeleted(job.name, job.uid, tuple(islice(left, DELETED_RUNS_MAX)))
+    async def _runs_to_cancel(self, job: str, time_slice: TimeSlice) -> tuple[str, ...]:
+        state, names = self._replica.state, list[str]()
+        await time_slice.pause_if_expired()
+        async for part in time_slice.parts(list(state.runs_by_job.get(job, ()))):
+            names += [
+                run.name
+                for run in filter(None, map(state.runs.get, part))
+                if run.state not in FINAL_STATES and not run.cancel_requested
+            ]
+            if len(names) >= DELETED_RUNS_MAX:
+                break
+        return tuple(names[:DELETED_RUNS_MAX])

@@ -24,7 +24,6 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import itertools
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -35,6 +34,7 @@ from tocsin_node.core.result import Rejected, Result
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.slicing import TimeSlice
 
 UNCONFIRMED_MS = 2_000  # from the grant to a sign that the assignment has arrived
 UNREAD_MS = 400  # after a frame of a worker process, until nothing of it is taken to be unread
@@ -42,7 +42,6 @@ RENEWAL_GRACE_MS = 30_000  # after a cancel request or the attempt timeout
 STALL_MS = 500  # most lease time that passes between two looks at the clock
 PULSE_MS = 250  # longest sleep while anything is leased, so that a stall is told from waiting
 CONFIRM_TIMEOUT_S = 2.0  # for a round that confirms leadership
-INHERITED_MAX = 500  # leases of the leader before that are taken up in one step
 LOOKS_MAX = 1_000  # leases that are looked at in one step, and ended by one proposal
 USED_STEPS = 6  # of a lease's duration, in which the time that it used is logged
 USED_STEP_MS_MIN = 1_500  # a living worker speaks at least every second
@@ -364,7 +363,8 @@ class Leases(LeaderLoop):
 
     def end_soon(self, ends: Sequence[Expire | Release]) -> None:
         """As `end`, for who does not wait for it."""
-        self._tasks.spawn(self._end_logged(ends), "ending leases")
+        for at in range(0, len(ends), LOOKS_MAX):
+            self._tasks.spawn(self._end_logged(ends[at : at + LOOKS_MAX]), "ending leases")
 
     async def _end_logged(self, ends: Sequence[Expire | Release]) -> None:
         for command, result in zip(ends, await self.end(ends), strict=True):
@@ -376,17 +376,16 @@ class Leases(LeaderLoop):
     async def _pass(self) -> None:
         """Ends what is overdue, then sleeps until the next look or pulse."""
         self._advance()
+        time_slice = TimeSlice(self._replica.clock)
         if self._inherited:
-            for name in list(itertools.islice(self._inherited, INHERITED_MAX)):
-                self._find(name)
-                self._inherited.pop(name, None)  # it had ended
-            await asyncio.sleep(0)
+            await time_slice.run(map(self._find, list(self._inherited)))
+            self._inherited.clear()  # the rest had ended
             return
         if self._time.now_ms >= self._calm_ms:
             at_ms, names = self._agenda.take(self._time.now_ms, LOOKS_MAX)
             if names:
                 self._look_at(at_ms, names)
-                await asyncio.sleep(0)
+                await time_slice.pause()
                 return
         await self._wake.wait(self._sleep_ms())
 

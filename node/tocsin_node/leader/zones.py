@@ -18,9 +18,9 @@ from tocsin_node.core.rules import zones
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Replica
 from tocsin_node.schedule import ZoneDatabase
+from tocsin_node.slicing import TimeSlice
 
 LOOK_S = 1.0  # between two looks while a member is of an older release
-SCAN_JOBS = 2_000  # looked at between two turns of the event loop
 COMMAND_BYTES = 32 * 1024  # of rules in one command, unless those of one zone are more
 
 
@@ -70,13 +70,12 @@ class ZoneKeeper(LeaderLoop):
         state = self._replica.state
         jobs = list(state.jobs.values())
         gc_tuning.leave_out(jobs)
-        seen: dict[int, JobSpec] = {}  # most jobs share their template; each is kept alive here
-        for at in range(0, len(jobs), SCAN_JOBS):
-            found = {id(job.template): job.template for job in jobs[at : at + SCAN_JOBS]}
-            await self.know(found[key] for key in found.keys() - seen.keys())
-            seen |= found
-            await asyncio.sleep(0)
-        await self.know(calendar.spec for calendar in list(state.calendars.values()))
+        time_slice = TimeSlice(self._replica.clock)
+        async for part in time_slice.parts(jobs):
+            await self.know({id(job.template): job.template for job in part}.values())
+        del jobs  # this task lives for the whole term
+        async for calendars in time_slice.parts(list(state.calendars.values())):
+            await self.know(calendar.spec for calendar in calendars)
         await asyncio.Event().wait()
 
 

@@ -20,12 +20,12 @@ import msgspec
 
 from tocsin_node.admission import RequestError, Violation
 from tocsin_node.clock import ClusterClock
+from tocsin_node.slicing import TimeSlice
 
 # A page ends before it outgrows this; well below the limit of a message, 4 MiB.
 PAGE_BYTES_MAX = 3 * 1024 * 1024
 TOKEN_CHARS_MAX = 2_048  # two ids of a worker, of 128 characters of 4 bytes each, fit
 
-SLICE_MS = 3  # of work between two turns of the event loop
 LOOK_EVERY = 64  # items between two looks at the clock
 TURNS_BETWEEN = 10  # measured: one turn gives Raft too little, ten keep its commits at their pace
 
@@ -44,23 +44,20 @@ class Slices:
         return Slice(self._clock, self._one_pause)
 
 
-class Slice:
-    """The pace of one walk: `await look()` every `LOOK_EVERY` items, or after a long one."""
+class Slice(TimeSlice):
+    """The time slice of a request, which pauses for longer than that of a leader loop."""
 
     def __init__(self, clock: ClusterClock, one_pause: asyncio.Semaphore) -> None:
-        self._clock = clock
+        super().__init__(clock)
         self._one_pause = one_pause
-        self._began_ms = clock.elapsed_ms()
 
-    async def look(self) -> None:
-        """Gives way when the slice is used up; the state may have changed then."""
-        if self._clock.elapsed_ms() - self._began_ms < SLICE_MS:
-            return
+    look = TimeSlice.pause_if_expired
+
+    async def _yield(self) -> None:
         # One pause at a time: the slices of several walks would add up to a long gap for Raft.
         async with self._one_pause:
             for _ in range(TURNS_BETWEEN):
                 await asyncio.sleep(0)
-        self._began_ms = self._clock.elapsed_ms()
 
 
 class Page:

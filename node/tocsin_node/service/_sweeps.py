@@ -15,7 +15,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 
 from tocsin_node.admission import Parent, RequestError
 from tocsin_node.core import machine
@@ -124,7 +124,7 @@ class Sweeps:
         if wide.parent.job:
             return iter(list(state.runs_by_job.get(wide.parent.job, ())))
         if wide.retry:
-            return iter([name for piece in state.finished.pieces() for name in piece])
+            return iter(list(chain.from_iterable(state.finished.pieces())))
         return iter(state.unfinished())
 
     def _is_wanted(self, run: Run, wide: Wide, index: int) -> bool:

@@ -34,6 +34,7 @@ from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.counts import restrict_status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.routing import LeaderStatus
+from tocsin_node.slicing import TimeSlice
 
 # Writes wait while leadership moves, so it is tried for no longer than this.
 TRANSFER_TIMEOUT_S = 3.0
@@ -118,7 +119,7 @@ class ClusterService:
         _convert.put_time(response.cluster_time, replica.clock.now_ms())
         for node_id in engine.members:
             self._member(response.members.add(), node_id, peers.get(node_id))
-        await restrict_status(response, state, context.caller)
+        await restrict_status(response, state, context.caller, TimeSlice(self._replica.clock))
         return response
 
     async def TrustClock(  # noqa: N802

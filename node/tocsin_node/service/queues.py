@@ -7,9 +7,9 @@ counted when it is asked for, in slices: nothing is kept up to date on the way o
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from heapq import merge
 
 from tocsin.v1 import queue_pb2
 from tocsin_node import admission
@@ -19,7 +19,7 @@ from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, na
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.replica import Replica
 from tocsin_node.service._filters import queue_filter
-from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service._pages import SORTED_AT_ONCE, Page, Slices, decode_token, encode_token
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -200,12 +200,14 @@ class QueueService(ServiceBase):
         if names is None:
             names = frozenset(await self._names(kind)).union(name for name, _ in counts)
         response = queue_pb2.ListQueuesResponse()
-        page = Page(size)
-        for name in sorted(names):
+        page, workers, pace = Page(size), await self._worker_counts(kind), self._slices.begin()
+        parts = [sorted(part) async for part in pace.parts(names, SORTED_AT_ONCE)]
+        for name in merge(*parts):
+            await pace.look()
             gate = state.gates.get((kind, name))
             if (position is not None and name <= position[1]) or not wanted(gate):
                 continue
-            proto = self._filled(kind, name, counts)
+            proto = self._filled(kind, name, counts, workers)
             if not page.takes(proto.ByteSize()):
                 last = (0, response.queues[-1].name)
                 response.next_page_token = encode_token(last, *parameters)
@@ -220,16 +222,25 @@ class QueueService(ServiceBase):
         return None if caller.sees_totals else caller.scopes[Role.VIEWER]
 
     async def _shown(self, kind: ScopeKind, name: str, caller: Caller) -> queue_pb2.Queue:
-        return self._filled(kind, name, await self._counts(kind, caller))
+        return self._filled(
+            kind, name, await self._counts(kind, caller), await self._worker_counts(kind)
+        )
 
-    def _filled(self, kind: ScopeKind, name: str, counts: _Counts) -> queue_pb2.Queue:
+    def _filled(
+        self, kind: ScopeKind, name: str, counts: _Counts, workers: Counter[str]
+    ) -> queue_pb2.Queue:
         state = self._replica.state
         proto = _queue(kind, name, state.gates.get((kind, name)))
         proto.held_run_count = counts[name, True]
         proto.waiting_run_count = counts[name, False]
-        if kind is ScopeKind.QUEUE:
-            proto.worker_count = sum(name in worker.queues for worker in self._workers())
+        proto.worker_count = workers[name]
         return proto
+
+    async def _worker_counts(self, kind: ScopeKind) -> Counter[str]:
+        counts = Counter[str]()
+        if kind is ScopeKind.QUEUE:
+            await self._slices.begin().run(counts.update(each.queues) for each in self._workers())
+        return counts
 
     async def _names(self, kind: ScopeKind) -> set[str]:
         """Names of which there is more to say than that something waits."""
@@ -237,34 +248,24 @@ class QueueService(ServiceBase):
         names = {name for of, name in state.gates if of is kind}
         if kind is ScopeKind.NAMESPACE:
             return names | {name for name, jobs in state.jobs_by_namespace.items() if jobs}
-        for worker in self._workers():
-            names.update(worker.queues)
-        for part in _parts_of(list(state.jobs)):
-            names.update(state.jobs[name].spec.queue for name in part if name in state.jobs)
-            await self._slices.begin().look()
+        names.update(await self._worker_counts(kind))
+        async for part in self._slices.begin().parts(list(state.jobs.values())):
+            names.update(job.template.queue for job in part)
         return names
 
     async def _counts(self, kind: ScopeKind, caller: Caller) -> _Counts:
         """Counts the runs of the namespaces that the caller may read."""
         state, counts, sees_all = self._replica.state, _Counts(), caller.sees_totals
-        pace = self._slices.begin()
-        for part in _parts_of(state.unfinished()):
+        async for part in self._slices.begin().parts(state.unfinished()):
             for name in part:
                 run = state.runs.get(name)
                 if run is not None and run.end_time_ms is None and (sees_all or caller.sees(name)):
                     by_job = kind is ScopeKind.NAMESPACE
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
                     counts[key, run.lease is not None] += 1
-            await pace.look()
         for key in {key for key, _ in counts} if sees_all else ():
             counts[key, True] = state.held_in((kind, key))  # exact, while the scan took time
         return counts
-
-
-def _parts_of(names: Iterable[str]) -> Iterable[list[str]]:
-    names = iter(names)
-    while part := list(islice(names, LOOK_EVERY)):
-        yield part
 
 
 def _kind(value: int, field: str, faults: Violations) -> ScopeKind:

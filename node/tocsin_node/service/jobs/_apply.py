@@ -37,7 +37,6 @@ from tocsin_node.slicing import TimeSlice
 JOBS_MAX = 1_000  # of one call
 PART_JOBS = 250  # of one command: applying it is one step of the event loop
 PART_BYTES = 128 * 1024
-LOOK_EVERY = 50  # jobs read between two turns of the event loop
 
 NO_REQUEST = RequestKey("", b"")
 

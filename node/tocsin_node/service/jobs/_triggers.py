@@ -24,10 +24,10 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
+from tocsin_node.slicing import TimeSlice
 
 TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
-LOOK_EVERY = 50  # triggers read between two turns of the event loop
 UNANSWERED_MAX = 8  # messages of one stream; while there are so many, no further one is read
 STREAMS_MAX = 1_000
 
@@ -189,13 +189,14 @@ class Triggers(ServiceBase):
         """
         made: list[Run | RequestError | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
+        time_slice = TimeSlice(self._replica.clock)
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
                 open_[at] = self._command_of(trigger, request_id, fields[at], context)
             except RequestError as refusal:
                 made[at] = refusal
-            if at % LOOK_EVERY == LOOK_EVERY - 1:
-                await asyncio.sleep(0)
+            if time_slice.expired():
+                await time_slice.pause()
         doubtful = [at for at, each in open_.items() if machine.refusal(self._replica.state, each)]
         if doubtful:
             # What is refused need not enter the log, if this state is known to be the current one.

@@ -8,7 +8,6 @@ that of a node which has lost its office without having noticed.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import cast
 
@@ -35,6 +34,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
+from tocsin_node.slicing import TimeSlice
 
 
 class JobWrites(ServiceBase):
@@ -141,10 +141,11 @@ class JobWrites(ServiceBase):
         faults.refuse_if_any()
         wanted: list[Wanted | RequestError] = []
         read = self._read(request.jobs) if count else self._reader.read_columns(request.columns)
-        for number, one in enumerate(read):
+        time_slice = TimeSlice(self._replica.clock)
+        for one in read:
             wanted.append(one if context.caller is ANONYMOUS else self._permitted(one, context))
-            if number % _apply.LOOK_EVERY == _apply.LOOK_EVERY - 1:
-                await asyncio.sleep(0)
+            if time_slice.expired():
+                await time_slice.pause()
         shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
         await self._zones.know(shapes.values(), timeout=context.timeout_s())
         for one in wanted if self._replica.state.wide_active else ():
@@ -170,7 +171,7 @@ class JobWrites(ServiceBase):
             )
             if outcome.refusal is not None:
                 result.status.CopyFrom(status.to_status(outcome.refusal, status.ITEM_BYTES_MAX))
-                await asyncio.sleep(0)  # shortening many long errors must not delay heartbeats
+                await time_slice.pause_if_expired()  # shortening a long error is slow
         return response
 
     def _permitted(self, one: Wanted | RequestError, context: CallContext) -> Wanted | RequestError:

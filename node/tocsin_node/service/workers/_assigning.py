@@ -1,82 +1,84 @@
-"""Runs on their way to a worker: what is the same for many of them is said once.
-
-Owns the form of a frame of assignments alone. Runs are alike by what is said of them, not by the
-records that they come from: jobs that differ in their schedules have definitions of their own.
-"""
+"""Builds a frame of assignments, in the most compact form that the worker reads."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from operator import attrgetter
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import JobSpec, Origin, RunProgress
 from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.service import _convert
 
-
-class _Group(NamedTuple):
-    """Runs that are alike: what they have in common, and what each has for itself."""
-
-    common: worker_pb2.Assignments.Item
-    runs: list[str]
-    job_uids: list[int]
-    payloads: list[bytes]
+# The optional columns of a group that come from a run's definition.
+_COLUMNS = {
+    "handlers": "handler",
+    "queues": "queue",
+    "max_attempts": "retry.max_attempts",
+    "attempt_timeouts_ms": "attempt_timeout_ms",
+}
+_column_values = attrgetter(*_COLUMNS.values())
 
 
 def put_assignments(
-    frame: worker_pb2.Assignments, seq: int, runs: Sequence[Assigned], *, in_groups: bool
+    frame: worker_pb2.Assignments,
+    seq: int,
+    runs: Sequence[Assigned],
+    *,
+    in_groups: bool,
+    in_columns: bool,
 ) -> int:
-    """Says which runs a worker is given, with the leases that they hold.
+    """Fills a frame with leased runs, and returns the bytes of their payloads and checkpoints.
 
     Args:
-        frame: what to fill, where it is sent from: messages are copied into each other.
-        in_groups: the worker reads groups; else there is an item for each run.
-
-    Returns:
-        The payload bytes.
+        in_groups: the worker reads groups; otherwise each run is an item.
+        in_columns: it also reads a group's optional columns, so different jobs can share a group.
     """
     frame.seq = seq
     size_bytes = 0
-    for group in _groups(runs):
-        size_bytes += sum(map(len, group.payloads)) + len(group.common.checkpoint)
+    for group in _groups(runs, in_columns=in_groups and in_columns):
+        members, specs, payloads = zip(*group, strict=True)
+        first = members[0]
+        size_bytes += sum(map(len, payloads)) + len(first.stage.checkpoint)
+        common = _common(specs[0], first.origin, first.stage)
         if not in_groups:
-            _put_items(frame, group)
+            _put_items(frame, common, group)
             continue
-        wire = frame.groups.add(common=group.common)
-        wire.runs.extend(group.runs)
-        wire.job_uids.extend(group.job_uids)
-        if any(group.payloads):
-            wire.payloads.extend(group.payloads)
+        wire = frame.groups.add(common=common)
+        wire.runs.extend([run.name for run in members])
+        wire.job_uids.extend([run.uid for run in members])
+        if any(payloads):
+            wire.payloads.extend(payloads)
+        if in_columns and len(group) > 1:
+            columns = dict(
+                zip(_COLUMNS, zip(*map(_column_values, specs), strict=True), strict=True)
+            )
+            columns["due_times_ms"] = tuple([run.origin.due_time_ms for run in members])
+            for name, values in columns.items():
+                if values.count(values[0]) < len(values):
+                    getattr(wire, name).extend(values)
     return size_bytes
 
 
-def _put_items(frame: worker_pb2.Assignments, group: _Group) -> None:
-    for run, job_uid, payload in zip(*group[1:], strict=True):
+def _put_items(
+    frame: worker_pb2.Assignments, common: worker_pb2.Assignments.Item, group: list[Assigned]
+) -> None:
+    for run, _, payload in group:
         item = frame.items.add()
-        item.MergeFrom(group.common)
-        item.lease.run = run
+        item.MergeFrom(common)
+        item.lease.run = run.name
         item.payload = payload
-        item.idempotency_key = f"{run}#{job_uid}"
+        item.idempotency_key = f"{run.name}#{run.uid}"
 
 
-def _groups(runs: Sequence[Assigned]) -> Iterable[_Group]:
-    groups: dict[tuple[object, ...], _Group] = {}
-    for run, spec, payload in runs:
-        alike = (
-            spec.handler,
-            spec.queue,
-            spec.content_type,
-            spec.retry.max_attempts,
-            spec.attempt_timeout_ms,
-            _said_of(run.origin, run.stage),
-        )
-        group = groups.get(alike)
-        if group is None:
-            group = groups[alike] = _Group(_common(spec, run.origin, run.stage), [], [], [])
-        group.runs.append(run.name)
-        group.job_uids.append(run.uid)
-        group.payloads.append(payload)
+def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assigned]]:
+    """Groups the runs that agree in every field for which the worker reads no column."""
+    groups: defaultdict[object, list[Assigned]] = defaultdict(list)
+    for assigned in runs:
+        run, spec, _ = assigned
+        own = None if in_columns else (_column_values(spec), run.origin.due_time_ms)
+        groups[own, spec.content_type, _said_of(run.origin, run.stage)].append(assigned)
     return groups.values()
 
 
@@ -89,7 +91,6 @@ def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
         lease.duration_ms,
         stage.checkpoint,
         origin.nominal_time_ms,
-        origin.due_time_ms,
         origin.covers_from_ms,
         origin.covers_to_ms,
         origin.covers_count,

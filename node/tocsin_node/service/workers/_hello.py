@@ -12,7 +12,7 @@ from tocsin_node.service.workers._reports import (
 )
 
 NAME_LENGTH_MAX = 128
-QUEUES_MAX = 100
+QUEUES_MAX = 1_000
 HANDLERS_MAX = 1_000
 SLOTS_MAX = 10_000
 HELD_MAX = 10_000  # leases in one frame; a worker asks for no more than it may name

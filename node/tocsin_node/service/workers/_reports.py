@@ -6,7 +6,8 @@ or as an item each, as the worker knows to say it, and mean the same.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import Any
 
 from tocsin.v1 import worker_pb2
@@ -21,7 +22,7 @@ from tocsin_node.service.workers._checkpoints import outcome_of
 
 BATCH_MAX = 1_000  # reports in one frame
 RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
-GROUPED_BYTES_MAX = 32  # of a result; a thousand such reports still are one operation of the log
+GROUP_BYTES_MAX = 32 * 1024  # of results in one group, which must fit one operation of the log
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
 
@@ -41,7 +42,7 @@ def check_reports(frame: worker_pb2.Completions) -> None:
     successes, field = frame.successes, "completions.successes"
     count = len(successes.runs)
     _check_count(count + len(frame.items), field, most=BATCH_MAX)
-    _check_runs(list(successes.runs), f"{field}.runs")
+    _check_runs(successes.runs[:], f"{field}.runs")
     if len(successes.fencing_tokens) != count:
         allowed = f"one for each of {count} runs"
         raise refuse_field(f"{field}.fencing_tokens", len(successes.fencing_tokens), allowed)
@@ -70,22 +71,19 @@ def commands_of(
     Raises:
         Refusal: one of them says nothing.
     """
-    commands = _commands_of(frame.items, result_bytes_max=result_bytes_max)
-    successes = frame.successes
-    if not successes.runs:
-        return commands
-    group = Successes(list(successes.runs), list(successes.fencing_tokens), list(successes.results))
-    if not any(group.results):
-        group.results.clear()  # it says none at all
-    elif max(map(len, group.results)) > GROUPED_BYTES_MAX:
-        items = [
-            worker_pb2.Completions.Item(
-                lease=worker_pb2.Lease(run=run, fencing_token=token), result=result
-            )
-            for run, token, result in zip(group.runs, group.tokens, group.results, strict=True)
-        ]
-        return commands + _commands_of(items, result_bytes_max=result_bytes_max)
-    return [*commands, group]
+    commands: list[Complete | Release | Successes] = []
+    for succeeded, neighbours in groupby(frame.items, lambda item: item.HasField("result")):
+        if succeeded:
+            items = list(neighbours)
+            runs = [item.lease.run for item in items]
+            tokens = [item.lease.fencing_token for item in items]
+            commands += _successes(runs, tokens, [item.result for item in items], result_bytes_max)
+        else:
+            commands += map(_command_of, neighbours)
+    listed = frame.successes
+    if runs := listed.runs[:]:
+        commands += _successes(runs, listed.fencing_tokens[:], listed.results[:], result_bytes_max)
+    return commands
 
 
 def acknowledgements(
@@ -114,53 +112,44 @@ def acknowledgements(
     return acks
 
 
-def _commands_of(
-    items: Sequence[worker_pb2.Completions.Item], *, result_bytes_max: int
-) -> list[Complete | Release | Successes]:
-    """The same for items; successes that follow each other are one group."""
-    commands: list[Complete | Release | Successes] = []
-    group: Successes | None = None
-    for item in items:
-        result = item.result if item.WhichOneof("outcome") == "result" else None
-        if result is None or len(result) > GROUPED_BYTES_MAX:
-            group = None
-            commands.append(_command_of(item, result_bytes_max=result_bytes_max))
+def _successes(
+    runs: list[str], tokens: list[int], results: list[bytes], result_bytes_max: int
+) -> Iterator[Complete | Successes]:
+    """Groups reports of success, in order. A result over the limit fails its run."""
+    if not any(results):
+        yield Successes(runs, tokens, [])
+        return
+    start = group_bytes = 0
+    for at, size in enumerate(map(len, results)):
+        if at > start and (size > result_bytes_max or group_bytes + size > GROUP_BYTES_MAX):
+            yield Successes(runs[start:at], tokens[start:at], results[start:at])
+            start, group_bytes = at, 0
+        if size <= result_bytes_max:
+            group_bytes += size
             continue
-        if group is None:
-            group = Successes([], [], [])
-            commands.append(group)
-        lease = item.lease
-        group.runs.append(lease.run)
-        group.tokens.append(lease.fencing_token)
-        group.results.append(result)
-    for command in commands:
-        if isinstance(command, Successes) and not any(command.results):
-            command.results.clear()  # it says none at all
-    return commands
+        start = at + 1
+        # Part of a result is useless, and a retry would return one as large.
+        yield Complete(
+            runs[at],
+            tokens[at],
+            AttemptOutcome.FAILED,
+            error_kind="result-too-large",
+            error_message=f"the handler succeeded, but its result has {size} bytes and "
+            f"the limit is {result_bytes_max}",
+            retryable=False,
+        )
+    if start < len(runs):
+        yield Successes(runs[start:], tokens[start:], results[start:])
 
 
-def _command_of(item: worker_pb2.Completions.Item, *, result_bytes_max: int) -> Complete | Release:
-    """The command that a report stands for.
+def _command_of(item: worker_pb2.Completions.Item) -> Complete | Release:
+    """The command that a report other than a success stands for.
 
     Raises:
         Refusal: it says nothing.
     """
     run, token = item.lease.run, item.lease.fencing_token
     kind = item.WhichOneof("outcome")
-    if kind == "result":
-        if len(item.result) > result_bytes_max:
-            # Not cut: half an answer is none. Not tried again: the next one would be as large.
-            return Complete(
-                run,
-                token,
-                AttemptOutcome.FAILED,
-                error_kind="result-too-large",
-                error_message=f"the handler succeeded, but its result has "
-                f"{len(item.result)} bytes and "
-                f"the limit is {result_bytes_max}",
-                retryable=False,
-            )
-        return Complete(run, token, AttemptOutcome.SUCCEEDED, result=item.result)
     if kind == "error":
         return Complete(
             run,

@@ -22,6 +22,7 @@ from tocsin_node.service.workers._hello import (
     check_name,
 )
 from tocsin_node.service.workers.stream import SessionStream
+from tocsin_node.slicing import SharedSlice
 
 REDIRECT_RETRY_MS = 50  # while nobody is known to lead; a successor is known a moment later
 
@@ -38,6 +39,7 @@ class WorkerService:
         self.replica = replica
         self.dispatcher = dispatcher
         self.leases = leases
+        self.time_slice = SharedSlice(replica.clock)  # for the frames of all sessions
         self._streams = 0
 
     async def Session(  # noqa: N802

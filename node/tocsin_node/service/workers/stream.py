@@ -94,7 +94,7 @@ class SessionStream:
         self._requests = requests
         self._context = context
         self._session: Session | None = None
-        self._reads_groups = False  # the worker, as its Hello says
+        self._reads_groups = self._reads_columns = False  # the worker, as its Hello says
         self._handler = asyncio.current_task()
         self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
         self._backlog_bytes = 0
@@ -260,7 +260,13 @@ class SessionStream:
 
     def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
         frame = _Frame()
-        size_bytes = put_assignments(frame.assignments, seq, runs, in_groups=self._reads_groups)
+        size_bytes = put_assignments(
+            frame.assignments,
+            seq,
+            runs,
+            in_groups=self._reads_groups,
+            in_columns=self._reads_columns,
+        )
         self._send(frame, size_bytes)
 
     def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
@@ -294,9 +300,11 @@ class SessionStream:
                 raise RequestError(
                     "FIELD_INVALID", "no Hello received; it must be the first frame"
                 ) from None
+            await self._service.time_slice.admit()
             await self._greet(first)
             async for frame in frames:
                 self._hear()
+                await self._service.time_slice.admit()
                 if self._ended:
                     return
                 await self._take(frame)
@@ -332,12 +340,13 @@ class SessionStream:
         else:
             spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
         await service.leases.confirm()
+        await service.time_slice.admit()
         self._silent_pulses = 0
         if not service.leads() or self._ended:
             self.redirect()
             return
         self._disown(hello)
-        self._reads_groups = hello.reads_groups
+        self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
         self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
         self._session = session
         service.dispatcher.sessions.attach(session)
@@ -460,6 +469,7 @@ class SessionStream:
                 log.info("could not acknowledge heartbeats from worker %s: %s", self._name(), error)
                 continue
             for heard in waiting:
+                await self._service.time_slice.admit()
                 self._send(_Frame(heartbeat_ack=self._heartbeat_ack(heard)))
 
     def _heartbeat_ack(self, heard: _Heard) -> worker_pb2.HeartbeatAck:

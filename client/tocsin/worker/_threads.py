@@ -1,0 +1,99 @@
+"""Runs plain handlers on reused threads.
+
+`ThreadPoolExecutor` wakes a thread for every call and joins its threads at exit. Here a thread runs
+call after call, while one more stands by to take over the rest as soon as a call blocks. Threads
+are daemons, so a handler that ignores a stop request cannot keep the process alive.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+IDLE_S = 2.0  # after which a thread without work exits
+
+
+class BlockingCall(Protocol):
+    name: str  # for the thread, while it runs the call
+
+    def run_sync(self) -> None:
+        """Makes the call and records its outcome."""
+
+    def no_thread(self, error: RuntimeError) -> None:
+        """Records that the system refused a thread for the call."""
+
+
+class ThreadRunner:
+    """Starts every call without waiting for another to end, each with empty context variables.
+
+    Args:
+        flush: delivers the outcomes recorded so far. Called from any thread.
+    """
+
+    def __init__(self, flush: Callable[[], object]) -> None:
+        self._flush = flush
+        self._lock = threading.Lock()
+        self._calls: deque[BlockingCall] = deque()
+        self._idle: dict[threading.Event, None] = {}  # the newest is woken, so surplus ones expire
+        self._has_standby = False  # a thread was woken or started, and has not taken a call yet
+
+    def add(self, calls: Iterable[BlockingCall]) -> None:
+        with self._lock:
+            self._calls.extend(calls)
+        self._ensure_standby()
+
+    def _ensure_standby(self) -> None:
+        while True:
+            with self._lock:
+                if self._has_standby or not self._calls:
+                    return
+                self._has_standby = True
+                if self._idle:
+                    self._idle.popitem()[0].set()
+                    return
+                name = f"tocsin-{self._calls[0].name}"
+            try:
+                threading.Thread(target=self._serve, name=name, daemon=True).start()
+                return
+            except RuntimeError as error:
+                with self._lock:
+                    self._has_standby = False
+                    refused = self._calls.popleft() if self._calls else None
+                if refused is not None:
+                    refused.no_thread(error)
+                self._flush()
+
+    def _serve(self) -> None:
+        woken = threading.Event()
+        while True:
+            with self._lock:
+                self._has_standby = False
+            self._run_calls(woken)
+            self._flush()
+            woken.wait(IDLE_S)
+            with self._lock:
+                if not woken.is_set():
+                    del self._idle[woken]
+                    return
+                woken.clear()
+
+    def _run_calls(self, woken: threading.Event) -> None:
+        """Runs calls until none is left, then registers this thread as idle."""
+        thread, is_first = threading.current_thread(), True
+        while True:
+            with self._lock:
+                if not self._calls:
+                    self._idle[woken] = None
+                    thread.name = "tocsin-idle"
+                    return
+                call = self._calls.popleft()
+            # The call may block, so earlier outcomes are flushed now, or else by the standby.
+            if is_first or not self._has_standby:
+                is_first = False
+                self._flush()
+                self._ensure_standby()
+            thread.name = f"tocsin-{call.name}"
+            contextvars.Context().run(call.run_sync)

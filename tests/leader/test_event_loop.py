@@ -1,0 +1,94 @@
+"""Long work yields by time, and a stall is logged with its cause."""
+
+import asyncio
+import itertools
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+
+from tests.support.leader import HandClock, freeze, virtual
+from tocsin_node import slicing
+from tocsin_node.loop_monitor import LoopMonitor, StallCause, Usage
+from tocsin_node.slicing import SharedSlice, TimeSlice
+
+
+async def longest_turn_ms(work):
+    clock, task = HandClock(), asyncio.ensure_future(work)
+    times = [clock.elapsed_ms()]
+    while not task.done():
+        await asyncio.sleep(0)
+        times.append(clock.elapsed_ms())
+    await task
+    return max(late - early for early, late in itertools.pairwise(times))
+
+
+@virtual
+async def test_a_long_loop_yields_after_each_slice():
+    steps = (freeze(0.001 / slicing.STEPS_PER_CHECK) for _ in range(5_000))
+    assert await longest_turn_ms(TimeSlice(HandClock()).run(steps)) == slicing.SLICE_MS
+
+
+@virtual
+async def test_tasks_that_share_a_slice_take_turns_in_order():
+    shared, order = SharedSlice(HandClock()), []
+
+    async def handle_frames(number):
+        for _ in range(3):
+            await shared.admit()
+            order.append(number)
+            freeze(0.005)
+            await asyncio.sleep(0)
+
+    longest_ms = await longest_turn_ms(asyncio.gather(*map(handle_frames, range(50))))
+    assert longest_ms == slicing.SHARED_SLICE_MS
+    assert order == list(range(50)) * 3
+
+
+@pytest.mark.parametrize(
+    ("used", "cause"),
+    [
+        (Usage(wall=1, cpu=0.9, runnable=0.05, frozen=0), StallCause.CPU),
+        (Usage(wall=1, cpu=0.9, runnable=0, frozen=0.95), StallCause.CPU),  # C code held the GIL
+        (Usage(wall=1, cpu=0.2, runnable=0.75, frozen=0), StallCause.HOST),
+        (Usage(wall=1, cpu=0, runnable=0, frozen=0.9), StallCause.HOST),
+        (Usage(wall=1, cpu=0, runnable=0.1, frozen=0), StallCause.BLOCKED),
+    ],
+)
+def test_a_stall_is_attributed_to_its_largest_part(used, cause):
+    assert used.cause() is cause
+
+
+async def test_the_log_names_the_function_that_held_the_loop(caplog):
+    def slow_write():
+        time.sleep(0.8)
+
+    seen = asyncio.Queue()
+    task = asyncio.ensure_future(LoopMonitor(lambda *tick: seen.put_nowait(tick)).run())
+    await asyncio.sleep(0)
+    slow_write()
+    lag_s, cause = await seen.get()
+    task.cancel()
+    assert lag_s >= 0.7
+    assert cause is StallCause.BLOCKED
+    assert "slow_write <" in caplog.text
+
+
+def test_a_frozen_process_blames_the_host():
+    program = (
+        "import asyncio; from tocsin_node.loop_monitor import LoopMonitor;"
+        "asyncio.run(LoopMonitor(print).run())"
+    )
+    command = [sys.executable, "-uc", program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            process.stdout.readline()
+            process.send_signal(signal.SIGSTOP)
+            time.sleep(1)
+            process.send_signal(signal.SIGCONT)
+            ticks = (line.split() for line in itertools.islice(process.stdout, 100))
+            assert next(cause for lag, cause in ticks if float(lag) > 0.5) == "host"
+        finally:
+            process.kill()
