@@ -29,6 +29,7 @@ from typing import NoReturn
 
 from tocsin_node import gc_tuning
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
+from tocsin_node.loop_monitor import LoopMonitor
 from tocsin_node.raft.engine import Engine, RaftError, StartRefused
 from tocsin_node.server import Server
 
@@ -72,6 +73,8 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     await server.start()
     node = server.node
     gc_tuning.set_thresholds()
+    monitor = LoopMonitor(server.metrics.observe_loop if server.metrics else None)
+    monitoring = asyncio.create_task(monitor.run())
     collecting = asyncio.create_task(
         gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads)
     )
@@ -87,6 +90,7 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
         loop.remove_signal_handler(number)
     log.info("node %s is stopping", node_id)
     collecting.cancel()
+    monitoring.cancel()
     await server.stop()
     return EXIT_OK
 

@@ -14,19 +14,21 @@ import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import accumulate, groupby
+from itertools import accumulate
 
 from prometheus_client import (
     CollectorRegistry,
     Counter,
     Gauge,
 )
+from prometheus_client import Histogram as PlainHistogram
 from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
+from tocsin_node.loop_monitor import StallCause
 from tocsin_node.metrics_http import MetricsServer, Protection
 from tocsin_node.replica import Changes, Replica
 
@@ -106,6 +108,20 @@ class Metrics:
         self._leader_changes = Counter(
             "tocsin_raft_leader_changes", "Leader changes seen by this node.", registry=registry
         )
+        self._loop_lag = PlainHistogram(
+            "tocsin_event_loop_lag_seconds",
+            "How late a periodic timer ran on the event loop.",
+            buckets=SHORT_S,
+            registry=registry,
+        )
+        self._stalls = Counter(
+            "tocsin_event_loop_stalls",
+            "Logged stalls of the event loop.",
+            ["cause"],
+            registry=registry,
+        )
+        for cause in StallCause:
+            self._stalls.labels(cause)
 
         def gauge(name: str, text: str) -> Gauge:
             return Gauge(f"tocsin_{name}", text, registry=registry)
@@ -182,6 +198,11 @@ class Metrics:
         if self._server is not None:
             await asyncio.to_thread(self._server.close)
 
+    def observe_loop(self, lag_s: float, stall: StallCause | None) -> None:
+        self._loop_lag.observe(lag_s)
+        if stall is not None:
+            self._stalls.labels(stall).inc()
+
     def _on_leader(self, kind: str) -> None:
         if kind == "leader_changed" and self._replica.engine.leader_id is not None:
             self._leader_changes.inc()
@@ -203,20 +224,13 @@ class Metrics:
         if not self._replica.engine.is_serving:
             return
         state, index = changes.state, changes.index
-
-        def what(run: Run) -> tuple[int, int, str]:
-            """What it shares with the runs that the entry changed alike, and its queue."""
-            return id(run.stage), id(run.origin), state.queue_of(run)
-
-        changed = (
-            run
-            for run in changes.left_runs
-            if run is not None and run.stage.revision == index  # else it was there before
-        )
-        for _, alike in groupby(changed, what):
-            runs = list(alike)
-            queue = self._label(state.queue_of(runs[0]))
-            self._count(runs[0].origin, runs[0].stage, queue, index, len(runs))
+        groups: dict[tuple[int, int, str], list[Run]] = {}  # by stage, origin and queue
+        for run in filter(None, changes.left_runs):
+            if run.stage.revision == index:  # otherwise an earlier entry changed it
+                key = id(run.stage), id(run.origin), state.queue_of(run)
+                groups.setdefault(key, []).append(run)
+        for (_, _, queue), runs in groups.items():
+            self._count(runs[0].origin, runs[0].stage, self._label(queue), index, len(runs))
 
     def _count(
         self, origin: Origin, stage: RunProgress, queue: str, index: int, count: int
@@ -230,8 +244,12 @@ class Metrics:
             wait_s = _seconds(ready_ms, self._replica.state.time_ms)
             self._queue_wait.observe(queue, wait_s, count)
         last = stage.attempts[-1] if stage.attempts else None
-        if last is not None and last.end_index == index:
-            self._expired.inc(count * (last.outcome is AttemptOutcome.LEASE_EXPIRED))
+        if (
+            last is not None
+            and last.end_index == index
+            and last.outcome is AttemptOutcome.LEASE_EXPIRED
+        ):
+            self._expired.inc(count)
         if stage.refused and stage.refused[-1].index == index:
             self._fenced.inc(count)
         if stage.end_index == index and stage.state in _ENDS:
