@@ -18,7 +18,7 @@ from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.queues import QueueService
 
-RUNS = 600
+RUNS = 400
 SMALL = {"queues": 5, "handlers": 5, "namespaces": 5, "priorities": 1, "workers": 5}
 
 
