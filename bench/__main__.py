@@ -20,6 +20,8 @@ from itertools import groupby, pairwise
 from pathlib import Path
 from typing import Any, TextIO
 
+from bench.scaling import DIMENSIONS
+
 OUTPUT = Path("build/bench.jsonl")
 STARTS = Path("build/starts.txt")
 PICTURE = Path("build/bench.html")
@@ -67,7 +69,30 @@ class Measurement:
 
 NONE = Asked(0)
 DOUBLING = Asked(2.3)  # times the time for twice the jobs
+MIXED: dict[str, Asked | None] = {
+    **dict.fromkeys(("runs_per_s", "drained_s", "cpu_us_per_run", "start_lateness_ms")),
+    **dict.fromkeys(("lost", "early", "stale_accepted", "elections"), NONE),
+    "job_get_ms/max": Asked(250),
+}
 MEASUREMENTS = [
+    Measurement("mixed", MIXED | {"node_bytes_per_job": Asked(2_000)}, full="--jobs 300000"),
+    *(
+        Measurement("mixed", MIXED, full=options, small=None)
+        for options in (
+            "--jobs 100000 --firings 3",
+            "--jobs 100000 --jitter 60",
+            "--jobs 30000 --mix all,fleet",
+            "--jobs 30000 --mix uniform",
+            "--jobs 30000 --mix sync",
+        )
+    ),
+    Measurement(
+        "mixed",
+        MIXED | {"elections": Asked(1), "job_get_ms/max": None},
+        full="--jobs 30000 --kill-leader",
+        small=None,
+    ),
+    Measurement("scaling", {f"{name}/ratio": Asked(2) for name in DIMENSIONS}, small=None),
     *(
         Measurement(
             "herd",

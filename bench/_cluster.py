@@ -14,6 +14,7 @@ import contextlib
 import json
 import os
 import platform
+import re
 import resource
 import signal
 import statistics
@@ -27,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin import ApiError, AsyncClient
+from tocsin_node.loop_monitor import StallCause
 from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 120.0
@@ -93,9 +95,10 @@ class Cluster:
             str(self.scratch.config), timeout=timeout, credentials=self.scratch.credentials
         )
 
-    def start_worker(self, slots: int) -> str:
-        """Starts a worker process with one handler, `noop`."""
+    def start_worker(self, slots: int, **plan: object) -> str:
+        """Starts a worker process; `plan` holds fields of `bench._worker.Plan`."""
         worker_id = f"w{len(self.workers) + 1}"
+        self._starts(worker_id).with_suffix(".plan").write_text(json.dumps(plan))
         arguments = ["-m", "bench._worker", str(self.scratch.config), worker_id]
         arguments += [str(slots), str(self._starts(worker_id))]
         with (self.scratch.folder / f"{worker_id}.log").open("ab") as log:
@@ -177,6 +180,25 @@ class Cluster:
 
         await until("somebody leads", somebody_leads)
         return found[0]
+
+    def longest_stalls_ms(self) -> dict[str, int]:
+        """The longest event-loop stall that any node has logged, by cause. Prints each one."""
+        longest = {str(cause): 0 for cause in StallCause}
+        for node_id in self.scratch.node_ids:
+            log = (self.scratch.folder / f"{node_id}.log").read_text(errors="replace")
+            for stall in re.finditer(r"event loop stalled for (\d+) ms \(cause: (\w+).*", log):
+                longest[stall[2]] = max(longest[stall[2]], int(stall[1]))
+                print(f"{node_id}: {stall[0]}", file=sys.stderr)
+        return longest
+
+    async def kill_after(self, name: str, starts: int) -> None:
+        """Kills a process once the workers have begun this many calls."""
+
+        async def reached() -> bool:
+            return self.started() >= starts
+
+        await until(f"{starts} starts", reached, every_s=0.01)
+        self.scratch.kill(name)
 
     async def until_workers(self, client: AsyncClient, count: int) -> None:
         async def all_there() -> bool:
@@ -308,7 +330,7 @@ def run(
     *,
     probed: bool = False,
     secured: bool = False,
-) -> None:
+) -> dict[str, Any]:
     """Runs one benchmark on a cluster of its own and prints what it found.
 
     Args:
@@ -331,6 +353,7 @@ def run(
     found["load_average_after"] = round(os.getloadavg()[0], 2)
     found["stolen_percent"] = _stolen_percent(before, _machine_ticks())
     report(found, as_json=options.json)
+    return found
 
 
 def report(found: dict[str, Any], *, as_json: bool) -> None:

@@ -1,46 +1,107 @@
-"""One worker process of a benchmark: a handler that does nothing but note when it was called.
+"""One worker process of a benchmark, whose handlers only record their successful calls.
 
     python -m bench._worker CONFIG WORKER_ID SLOTS FILE
 
-FILE holds the count of calls so far (8 bytes, memory mapped, for whoever watches). When the worker
-was told to stop and has drained, FILE.json holds each call: run, token, due time and start time in
-seconds since the epoch.
+FILE.plan holds a `Plan` as JSON. FILE holds the number of calls so far (8 bytes, memory mapped).
+After SIGTERM, FILE.json holds the run, token, due time and start time of each call.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import logging
 import mmap
 import os
+import signal
 import sys
 import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from bench import _scripted
+from bench._workload import NOTE, fails_first
 from tocsin import Context, Worker
+from tocsin._transport.channel import Pool, resolve
+from tocsin.v1 import worker_pb2
+
+Note = Callable[[str, int, datetime | float | None], None]
+
+
+@dataclass(frozen=True)
+class Plan:
+    queues: list[list[str]] = field(default_factory=lambda: [["default"]])  # of each session
+    handlers: list[str] = field(default_factory=lambda: ["noop"])
+    traits: list[str] = field(default_factory=list)
+    leader: str = ""  # if set, scripted sessions with this node replace the worker library
 
 
 def main() -> None:
     config, worker_id, slots, file = sys.argv[1:]
     logging.basicConfig(level=os.environ.get("BENCH_LOG", "WARNING"))
-    notes: list[tuple[str, int, datetime | None, float]] = []
+    notes: list[tuple[str, int, datetime | float | None, float]] = []
     path = Path(file)
+    plan = Plan(**json.loads(path.with_suffix(".plan").read_text()))
     path.write_bytes(bytes(8))
     with path.open("r+b") as opened, mmap.mmap(opened.fileno(), 8) as shared:
         count = memoryview(shared).cast("q")
 
-        async def noop(context: Context) -> None:
-            notes.append((context.run, context.fencing_token, context.due_time, time.time()))
-            count[0] = len(notes)
+        def note(run: str, token: int, due: datetime | float | None) -> None:
+            notes.append((run, token, due, time.time()))
+            count[0] += 1
 
-        worker = Worker(config, slots=int(slots), worker_id=worker_id)
-        worker.add_handler("noop", noop)
-        worker.run()
+        if plan.leader:
+            asyncio.run(_run_scripted(config, worker_id, int(slots), plan, note))
+        else:
+            worker = Worker(config, queues=plan.queues[0], slots=int(slots), worker_id=worker_id)
+            _run_worker(worker, plan, note)
         count.release()
-    calls = [(run, token, due.timestamp(), began) for run, token, due, began in notes if due]
-    assert len(calls) == len(notes), "every run of a benchmark has a due time"
+    calls = [
+        (run, token, due.timestamp() if isinstance(due, datetime) else due, began)
+        for run, token, due, began in notes
+    ]
     path.with_suffix(".json").write_text(json.dumps(calls))
+
+
+def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
+    fails, returns = "failures" in plan.traits, "results" in plan.traits
+
+    def handle(context: Context, number: int = 0, data: str = "") -> object:
+        if fails and context.attempt == 1 and fails_first(context.run):
+            raise ConnectionError("a planned failure")
+        note(context.run, context.fencing_token, context.due_time)
+        return {"run": context.run, "note": NOTE} if returns else None
+
+    async def handle_async(context: Context, number: int = 0, data: str = "") -> object:
+        return handle(context)
+
+    for name in plan.handlers:
+        worker.add_handler(name, handle if "sync" in plan.traits else handle_async)
+    worker.run()
+
+
+async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, note: Note) -> None:
+    pool, sessions = Pool(resolve(config)), []
+    for number, queues in enumerate(plan.queues):
+        hello = worker_pb2.Hello(
+            worker_id=f"{worker_id}-{number}",
+            instance_id=f"{worker_id}-{number}",
+            queues=queues,
+            handlers=plan.handlers,
+            slots=slots,
+            reads_groups=True,
+            reads_columns=True,
+        )
+        work = _scripted.serve(pool.session(plan.leader), hello, plan.traits, note)
+        sessions.append(asyncio.create_task(work))
+        await asyncio.sleep(0.002)
+    serving = asyncio.gather(*sessions)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
+    with contextlib.suppress(asyncio.CancelledError):
+        await serving
 
 
 if __name__ == "__main__":

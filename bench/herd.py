@@ -1,4 +1,4 @@
-"""The midnight herd: M recurring jobs whose next nominal time is the same second.
+"""The uniform herd: M recurring jobs whose next nominal time is the same second.
 
 50 cron expressions in 20 zones name one instant; each job plans its next time in the same run, or
 with `--one-off` has no other. The clock runs from the due time until no run is active. Lateness is
@@ -53,7 +53,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         cpu_before = cluster.cpu_s()
         async with _load.Probe(client, jobs[0].name).running() as probe:
             if options.kill_leader:
-                await _kill_in_the_middle(cluster, leader, options.jobs)
+                await cluster.kill_after(leader, options.jobs // 3)
             patience_s = 60 + options.jobs / 500
             ended_s = await cluster.until_drained(client, options.jobs, patience_s)
             cpu_after = cluster.cpu_s()
@@ -71,14 +71,6 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     if options.starts:
         options.starts.write_text("\n".join(f"{start.lateness_ms:.2f}" for start in starts))
     return found
-
-
-async def _kill_in_the_middle(cluster: Cluster, leader: str, runs: int) -> None:
-    async def a_third() -> bool:
-        return cluster.started() >= runs // 3
-
-    await _cluster.until("a third of the starts", a_third, every_s=0.01)
-    cluster.scratch.kill(leader)
 
 
 if __name__ == "__main__":

@@ -7,12 +7,17 @@ servers and workers. graphile-worker runs with its fast preset on PostgreSQL wit
 acks_late on Redis that syncs once a second. This project runs as in bench.drain and bench.herd:
 three nodes, each syncing before it acknowledges.
 
+*Mixed* is the herd of bench.mixed. graphile-worker gets the same payloads, task names, priorities
+and failures. It has no namespaces, limits or stored results, and its named queues run serially, so
+those are left out. It polls every 100 ms and skips its retry backoff, to avoid idle time.
+
     make bench-peers [SIZES='--graphile 100000 --celery 10000 --own 100000']
 """
 
 from __future__ import annotations
 
 import argparse
+import functools
 import json
 import shutil
 import subprocess
@@ -25,6 +30,8 @@ from pathlib import Path
 from typing import Any
 
 from bench._cluster import report, summary, surroundings
+from bench._workload import FAILS_EVERY, Workload
+from bench.mixed import run_once
 from bench.peers._servers import MODULES, PYTHON, Missing, Processes, postgres, redis, scratch
 
 HERE = Path(__file__).parent
@@ -32,6 +39,11 @@ WORKERS = 2
 PATIENCE_S = 600.0
 GRAPHILE_PER_S, CELERY_PER_S = 8_000, 700  # what is surely taken in a second
 LEAD_S = 8.0
+# Only once all first attempts are made, because it scans the table.
+SKIP_BACKOFF = """
+UPDATE graphile_worker._private_jobs SET run_at = now() WHERE run_at > now() AND locked_at IS NULL
+AND NOT EXISTS (SELECT 1 FROM graphile_worker._private_jobs WHERE attempts = 0)
+"""
 
 Notes = list[tuple[int, float, float]]  # number, due and start in seconds
 
@@ -58,10 +70,30 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n", maxsplit=1)[0])
     parser.add_argument("--graphile", type=int, default=50_000, help="jobs; 0: leave it out")
     parser.add_argument("--celery", type=int, default=10_000, help="jobs; 0: leave it out")
-    parser.add_argument("--own", type=int, default=50_000, help="jobs of this project")
+    parser.add_argument("--own", type=int, default=50_000, help="uniform jobs; 0: leave them out")
+    parser.add_argument("--mixed", type=int, default=50_000, help="mixed jobs; 0: leave them out")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
     found: dict[str, Any] = {"bench": "peers", **surroundings()}
+    if options.mixed:
+        found["mixed"] = mixed(options.mixed)
+    if options.own:
+        found |= uniform(options)
+    report(found, as_json=options.json)
+
+
+def mixed(jobs: int) -> dict[str, Any]:
+    own = _own_figures(run_once(f"--jobs={jobs}"), with_lateness=True)
+    try:
+        peer = herd(functools.partial(graphile, mixed_jobs=jobs), jobs)
+    except Missing as error:
+        return {"jobs": jobs, "own": own, "graphile": {"missing": str(error)}}
+    ratio = round(own["jobs_per_s"] / peer["jobs_per_s"], 2)
+    return {"jobs": jobs, "own": own, "graphile": peer, "own_to_graphile": ratio}
+
+
+def uniform(options: argparse.Namespace) -> dict[str, Any]:
+    found: dict[str, Any] = {}
     for name, make, jobs in (
         ("graphile", graphile, options.graphile),
         ("celery", celery, options.celery),
@@ -82,7 +114,7 @@ def main() -> None:
         for name in ("graphile", "celery")
         if "drain" in found.get(name, ())
     }
-    report(found, as_json=options.json)
+    return found
 
 
 def drain(make: Callable[[], Any], jobs: int) -> dict[str, Any]:
@@ -136,7 +168,7 @@ def _outcome(notes: Notes, jobs: int, took_s: float, cpu_s: float) -> dict[str, 
 
 
 @contextmanager
-def graphile() -> Iterator[Peer]:
+def graphile(mixed_jobs: int = 0) -> Iterator[Peer]:
     import psycopg  # noqa: PLC0415 -- a tool of the tests, not of the project
 
     node = shutil.which("node")
@@ -147,15 +179,18 @@ def graphile() -> Iterator[Peer]:
         program = MODULES.parent / "graphile.mjs"
         shutil.copy(HERE / "graphile.mjs", program)
         subprocess.run([node, program, "migrate", uri], check=True, capture_output=True)
+        plan = [_write_mixed(folder, mixed_jobs)] if mixed_jobs else []
 
         def enqueue(count: int, due_s: float) -> float:
-            words = [node, program, "enqueue", uri, str(count), str(int(due_s * 1_000))]
+            words = [node, program, "enqueue", uri, str(count), str(int(due_s * 1_000)), *plan]
             done = subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True)
             return float(done.stdout)
 
         def work(number: int) -> Callable[[], Notes]:
             notes, log = folder / f"w{number}.json", folder / f"w{number}.log"
-            started = processes.start([node, program, "work", uri, notes], log)
+            started = processes.start(
+                [node, program, "work", uri, notes, *plan], log, env={"NO_LOG_SUCCESS": "1"}
+            )
 
             def end() -> Notes:
                 processes.end(started)
@@ -168,11 +203,31 @@ def graphile() -> Iterator[Peer]:
         with psycopg.connect(uri, autocommit=True) as watching:
 
             def left() -> bool:
+                if mixed_jobs:
+                    watching.execute(SKIP_BACKOFF)
                 query = "SELECT EXISTS (SELECT 1 FROM graphile_worker._private_jobs)"
                 row = watching.execute(query).fetchone()
                 return bool(row and row[0])
 
             yield Peer(processes, enqueue, left, work, GRAPHILE_PER_S)
+
+
+def _write_mixed(folder: Path, count: int) -> Path:
+    """Writes the mixed workload for graphile.mjs, where a lower priority runs first."""
+    workload = Workload()
+    jobs = [
+        {
+            "identifier": job.handler,
+            "payload": json.loads(job.payload),
+            "priority": -(job.priority or 0),
+            "maxAttempts": job.retry_policy and job.retry_policy.max_attempts,
+        }
+        for job in workload.jobs(count, [int(time.time())])
+    ]
+    tasks = {"names": workload.handler_names(), "failsEvery": FAILS_EVERY}
+    (folder / "jobs.json").write_text(json.dumps(jobs))
+    (folder / "tasks.json").write_text(json.dumps(tasks))
+    return folder
 
 
 @contextmanager
@@ -217,14 +272,17 @@ def celery() -> Iterator[Peer]:
 def _own(what: str, jobs: int) -> dict[str, Any]:
     words = ["-m", f"bench.{what}", "--jobs", str(jobs), "--slots", "5000", "--json"]
     done = subprocess.run([sys.executable, *words], check=True, stdout=subprocess.PIPE, text=True)
-    found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
+    return _own_figures(json.loads(done.stdout.splitlines()[-1]), with_lateness=what == "herd")
+
+
+def _own_figures(found: dict[str, Any], *, with_lateness: bool) -> dict[str, Any]:
     return {
         "jobs_per_s": found["runs_per_s"],
         "drained_s": found["drained_s"],
         "cpu_us_per_job": found["cpu_us_per_run"],
         "lost": found["lost"],
         "early": found["early"],
-        **({"start_lateness_ms": found["start_lateness_ms"]} if what == "herd" else {}),
+        **({"start_lateness_ms": found["start_lateness_ms"]} if with_lateness else {}),
     }
 
 
