@@ -2,6 +2,8 @@
 
 import contextvars
 import queue
+import subprocess
+import sys
 import threading
 from types import SimpleNamespace
 
@@ -49,3 +51,17 @@ def test_idle_threads_exit_and_later_calls_still_run(monkeypatch):
         thread = seen.get(timeout=PATIENCE)
         thread.join(PATIENCE)
         assert not thread.is_alive()
+
+
+def test_tracing_still_works_after_an_interruptible_handler():
+    program = """
+import sys, types
+from tocsin.worker._interrupt import Interrupt
+for is_open in (True, False):
+    interrupt = Interrupt(types.SimpleNamespace(on_stop=lambda callback: lambda: None))
+    interrupt._open = is_open
+    interrupt.close()
+sys.settrace(lambda *event: None)
+print((lambda: "traced")())
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b"traced\n"

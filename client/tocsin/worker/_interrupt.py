@@ -6,8 +6,10 @@ in C returns first. It comes once; after `close` it comes no more.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import threading
+import time
 
 from tocsin.context import Control
 from tocsin.errors import ControlFlow
@@ -15,7 +17,9 @@ from tocsin.errors import ControlFlow
 _raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
 _raise_in.argtypes = (ctypes.c_ulong, ctypes.py_object)
 
-_NOTHING = ctypes.py_object()  # takes back what has not been raised yet
+
+class _Withdrawn(BaseException):
+    """Replaces an exception that may not have been raised yet."""
 
 
 class Interrupt:
@@ -36,6 +40,12 @@ class Interrupt:
     def close(self) -> None:
         """What the thread does next is not interrupted, also by what was on its way."""
         with self._lock:
-            self._open = False
-            _raise_in(self._thread, _NOTHING)
+            was_raised, self._open = not self._open, False
+        if was_raised:
+            # Clearing it with NULL instead leaves a flag set in Python 3.11, and any function that
+            # is then called under a debugger or a coverage tracer hangs.
+            with contextlib.suppress(_Withdrawn):
+                _raise_in(self._thread, _Withdrawn)
+                while True:
+                    time.sleep(0)
         self._forget()

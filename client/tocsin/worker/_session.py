@@ -263,7 +263,7 @@ class Session:
             asyncio.create_task(self._connection.watch_silence(stream)),
         ]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if self._is_done():
+        if self._is_done() or tasks[1] in done:  # after a failed write, acks may still be unread
             await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
         stream.cancel()
         for task in tasks:
@@ -645,6 +645,7 @@ class Session:
         self._wake_up()
 
     def _take_checkpoint_acks(self, frame: worker_pb2.CheckpointAcks) -> None:
+        self._checkpoints.reject(frame)
         for item in frame.items:
             key = _key(item.lease)
             if item.outcome in (
