@@ -26,7 +26,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
-FAST_TESTS := admission cli client clock config core crontab leader planning protos schedule test_architecture.py
+FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
 	$(BIN)/python -m pytest $(addprefix tests/,$(FAST_TESTS)) -q $(SIDE_BY_SIDE) $(ARGS)
 

@@ -7,15 +7,12 @@ zone is good, and when it fires, the node decides: it is the one that evaluates 
 from __future__ import annotations
 
 import enum
-import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-__all__ = ["At", "Cron", "DstFold", "DstGap", "Every", "Schedule", "duration", "instant"]
+from tocsin._input.durations import milliseconds
 
-_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}  # seconds in each
-_DURATION = re.compile(r"(?:\d+(?:\.\d+)?(?:ms|[smhd]))+")
-_PART = re.compile(r"(\d+(?:\.\d+)?)(ms|[smhd])")
+__all__ = ["At", "Cron", "DstFold", "DstGap", "Every", "Schedule", "duration", "instant"]
 
 
 class DstGap(enum.StrEnum):
@@ -111,14 +108,15 @@ def duration(value: timedelta | str) -> timedelta:
     """
     if isinstance(value, timedelta):
         return value
-    if not (isinstance(value, str) and _DURATION.fullmatch(value)):
+    found = milliseconds(value)
+    if found is None:
         raise ValueError(
-            f"{value!r} is not a duration: write a number and a unit, such as 90s or 1h"
+            f"{value!r} is not a duration: write a number and a unit (ms, s, m, h, d or w), "
+            "such as 90s or 1h30m"
         )
-    seconds = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(value))
-    if seconds > timedelta.max.days * _UNITS["d"]:
+    if found > timedelta.max.days * 86_400_000:
         raise ValueError(f"{value!r} is too long: at most {timedelta.max.days}d")
-    return timedelta(seconds=seconds)
+    return timedelta(microseconds=round(found * 1000))
 
 
 def instant(value: datetime) -> datetime:

@@ -23,13 +23,15 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 
-from tocsin._strict_yaml import Fault, Tree, join, read, shown
+from tocsin._input import durations
+from tocsin._input.documents import read, with_lines
+from tocsin._input.files import FileError, read_text
+from tocsin._input.tree import Fault, Tree, join, shown
 from tocsin._transport.addresses import is_loopback, join_address, split_address
 from tocsin._transport.credentials import format_hash, parse_hash
 from tocsin_node.listening import ALL_INTERFACES
@@ -90,10 +92,9 @@ class UnknownNode(Exception):
 
 def duration_ms(value: object) -> int:
     """Reads a duration with its unit ("1.5s") as whole milliseconds, at least 1."""
-    found = _DURATION.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+    milliseconds = durations.milliseconds(value)
+    if milliseconds is None or not str(value).isascii():
         raise ValueError(_expected(value, "a duration with a unit such as 500ms, 30s, 5m, 1h, 7d"))
-    milliseconds = Decimal(found[1]) * _DURATION_UNITS_MS[found[2]]
     if milliseconds != int(milliseconds) or milliseconds < 1:
         raise ValueError(_expected(value, "a whole number of milliseconds, at least 1ms"))
     return int(milliseconds)
@@ -114,7 +115,6 @@ def whole_number(value: object) -> int:
     return int(value)
 
 
-_DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,6})?)(ms|s|m|h|d)")
 _DURATION_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": DAY_MS}
 _SIZE = re.compile(r"([0-9]{1,12})(B|KiB|MiB|GiB)")
 _SIZE_UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
@@ -615,20 +615,15 @@ def _parse_auth(text: str, path: Path) -> AuthConfig:
     tree, faults = read(text)
     auth = None if faults else _auth(tree.get("auth") if isinstance(tree, dict) else None, faults)
     if auth is None:
-        raise ConfigError(str(path), faults)
+        raise ConfigError(str(path), with_lines(text, faults))
     return auth
 
 
 def _read_file(file: Path) -> str:
     try:
-        return file.read_text(encoding="utf-8")
-    except OSError as error:
-        fault = Fault(
-            "", f"cannot be read ({error.strerror}), expected a cluster.yaml: pass -c FILE"
-        )
-        raise ConfigError(str(file), [fault]) from error
-    except UnicodeDecodeError as error:
-        fault = Fault("", f"got bytes that are not UTF-8 at {error.start}, expected UTF-8 text")
+        return read_text(file, "a cluster file")
+    except FileError as error:
+        fault = Fault("", f"cannot be read ({error.reason}), expected a cluster.yaml: pass -c FILE")
         raise ConfigError(str(file), [fault]) from error
 
 
@@ -642,7 +637,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     if not isinstance(tree, dict):
         if not faults:
             faults.append(Fault("", f"got {shown(tree)}, expected the keys {', '.join(_TOP_KEYS)}"))
-        raise ConfigError(str(path), faults)
+        raise ConfigError(str(path), with_lines(text, faults))
     _override(tree, env, faults)
     _check_keys(tree, faults)
     if tree.get("version") != SCHEMA_VERSION:
@@ -670,7 +665,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         found = f"got {limits.jobs_per_namespace}, expected at most limits.jobs ({limits.jobs})"
         faults.append(Fault("limits.jobs_per_namespace", found))
     if faults:
-        raise ConfigError(str(path), faults)
+        raise ConfigError(str(path), with_lines(text, faults))
     return Config(
         path=path,
         cluster_id=cluster_id,

@@ -18,7 +18,8 @@ from typing import Any
 
 import yaml
 
-from tocsin import _strict_yaml
+from tocsin._input import documents
+from tocsin._input import files as input_files
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
@@ -179,7 +180,7 @@ def _kept_settings(source: Path, node_ids: Sequence[str]) -> dict[str, Any]:
 
 
 def _document(path: Path) -> dict[str, Any]:
-    tree, _ = _strict_yaml.read(path.read_text(encoding="utf-8"))
+    tree, _ = documents.read(input_files.read_text(path, "a cluster file"))
     assert isinstance(tree, dict), "the caller passes a valid cluster file"
     return tree
 

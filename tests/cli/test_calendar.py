@@ -11,7 +11,7 @@ import pytest
 from click.testing import Result
 
 from tests.support.cli import NOON, FakeClient, make_job
-from tocsin._specs.calendar_file import read_calendar
+from tocsin._specs.calendar_file import read_calendars
 from tocsin.calendar import Calendar, CalendarDates, CalendarWindow, OnExcluded, Weekday
 from tocsin.cli import calendar as command
 from tocsin.errors import ConfigError
@@ -42,12 +42,12 @@ READ = Calendar(
 
 
 def test_a_file_is_read() -> None:
-    assert read_calendar(FILE) == READ
+    assert [one.calendar for one in read_calendars(FILE)] == [READ]
 
 
 def test_everything_that_is_wrong_in_a_file_is_said_at_once() -> None:
     with pytest.raises(ConfigError) as refused:
-        read_calendar(
+        read_calendars(
             "colour: red\nweekly: [{days: FUNDAY, until: 7}, SAT]\ndates: {a: b}\ncron: [[1]]\n",
             "days.yaml",
         )
@@ -67,7 +67,7 @@ def test_everything_that_is_wrong_in_a_file_is_said_at_once() -> None:
 @pytest.mark.parametrize("text", ["", "- a", "a: [", "x"])
 def test_what_is_no_calendar_is_refused(text: str) -> None:
     with pytest.raises(ConfigError):
-        read_calendar(text)
+        read_calendars(text)
 
 
 def test_a_calendar_is_applied_and_the_change_of_its_jobs_told(

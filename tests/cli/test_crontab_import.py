@@ -167,7 +167,7 @@ def test_files_that_would_share_jobs_are_refused(
 
 
 @pytest.mark.parametrize(
-    ("content", "said"), [(None, "cannot read"), (b"\xff\xfe", "not UTF-8 at byte 0")]
+    ("content", "said"), [(None, "cannot read"), (b"\xff\xfea", "invalid UTF-16")]
 )
 def test_a_file_that_cannot_be_read(
     tocsin: Tocsin, tmp_path: Path, content: bytes | None, said: str

@@ -472,13 +472,14 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
     for told in (
         "document 1, overlapp: unknown key; did you mean overlap?",
         "document 1, arg: unknown key; did you mean args?",
-        "document 1, xyz: unknown key; expected one of after, args, at, attempt_timeout, body,",
+        "document 1, xyz: unknown key; expected one of after, args, at, attempt_timeout, "
+        "background,",
         "document 1, lease: '45' is not a duration",
         "document 2, job: got nothing",
         "document 3, schedules[0]: expected exactly one of",
         "document 3, schedules[1]: expected exactly one of",
         "document 4: command and handler cannot be used together",
-        "document 5: got ['a'], expected the keys of a job",
+        "document 5: got 'a', expected the keys of a job",
         "document 6, args: 1e999 is too large for a number",
     ):
         assert told in done.stderr, done.stderr
@@ -490,8 +491,8 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
     [
         ("", "no job definitions found"),
         ("---\n---\n", "no job definitions found"),
-        ("job: [", "line 1: invalid YAML"),
-        ("job: &a x\nhandler: *a", "anchors and aliases are not supported"),
+        ("job: [", "invalid YAML: expected the node content"),
+        ("job: x\nhandler: *a", "expected an anchor &a"),
         ("job: !!python/object:os.system x", "expected no tag"),
         ("job: a/b\njob: a/c", "got the key again"),
         ("job: a/b\nhandler: h\n---\njob: a/b\nhandler: g", "is already defined in f, document 1"),
@@ -511,7 +512,7 @@ def test_all_faults_of_all_documents_are_told_at_once(tocsin: Tocsin, client: Cl
         ("job: a/b\nhandler: h\nschedules: 5m", "schedules: got '5m', expected a list"),
         ("job: a/b\nhandler: h\nmax_attempts: many", "max_attempts: 'many' is not a valid"),
         ("job: a/b\nhandler: h\nat: 2027-01-01T00:00:00", "has no zone"),
-        ("job: a/b\nhandler: h\nargs: " + "[" * 5_000, "invalid YAML"),
+        ("job: a/b\nhandler: h\nargs: " + "[" * 5_000, "nested too deeply"),
     ],
 )
 def test_what_cannot_be_meant_is_told_with_its_place(text: str, told: str) -> None:

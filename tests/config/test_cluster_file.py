@@ -78,10 +78,10 @@ def test_all_faults_of_a_file_are_reported_at_once(tmp_path: Path) -> None:
         endpoints(file)
     assert [str(fault) for fault in caught.value.faults] == [
         "cluster_id: got nothing, expected the cluster's name",
-        "nodes[0].api: got 'here', expected host:port with a port from 1 to 65535",
-        "nodes[1].id: got nothing, expected a unique node id",
-        "nodes[3].id: got 'c', expected a unique node id",
-        "nodes[4].id: got nothing, expected a unique node id",
+        "nodes[0].api: got 'here', expected host:port with a port from 1 to 65535 (line 2)",
+        "nodes[1].id: got nothing, expected a unique node id (line 3)",
+        "nodes[3].id: got 'c', expected a unique node id (line 5)",
+        "nodes[4].id: got nothing, expected a unique node id (line 6)",
     ]
 
 
@@ -89,9 +89,9 @@ def test_all_faults_of_a_file_are_reported_at_once(tmp_path: Path) -> None:
     ("text", "fault"),
     [
         ("", "got nothing, expected cluster_id and nodes"),
-        ("cluster_id: a\nnodes: []", "nodes: got an empty list, expected a list of nodes"),
+        ("cluster_id: a\nnodes: []", "nodes: got an empty list, expected a list of nodes (line 2)"),
         ("cluster_id: a\ncluster_id: b",
-         "cluster_id: got the key again on line 2 after line 1, expected it once"),
+         "cluster_id: got the key again after line 1, expected it once (line 2)"),
     ],
 )  # fmt: skip
 def test_files_that_describe_no_cluster(tmp_path: Path, text: str, fault: str) -> None:

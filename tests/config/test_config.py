@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -38,7 +39,7 @@ def read(text: str, env: Mapping[str, str] | None = None) -> Config:
 def faults(text: str, env: Mapping[str, str] | None = None) -> list[str]:
     with pytest.raises(ConfigError) as caught:
         read(text, env)
-    return [str(fault) for fault in caught.value.faults]
+    return [str(replace(fault, line=0)) for fault in caught.value.faults]
 
 
 def with_nodes(*nodes: str) -> str:
@@ -138,10 +139,8 @@ def test_durations(text: str, milliseconds: int) -> None:
         "-1s",
         "0s",
         "0.5ms",
-        "1 s",
-        "1S",
-        "1sec",
-        "1h30m",
+        "1M",
+        "1h30",
         "\u0661s",
         "1e3ms",
         None,
@@ -227,7 +226,8 @@ def test_one_fault_is_one_line_that_names_the_file() -> None:
     with pytest.raises(ConfigError) as caught:
         read(MINIMAL + "log: {level: loud}")
     assert str(caught.value) == (
-        "/etc/tocsin/cluster.yaml: log.level: got 'loud', expected debug, info, warning or error"
+        "/etc/tocsin/cluster.yaml: log.level: got 'loud', expected debug, info, warning or error "
+        "(line 9)"
     )
 
 
@@ -367,13 +367,12 @@ def test_text_never_turns_into_something_else() -> None:
         ("", "got nothing, expected the keys version, cluster_id, nodes, data_dir, raft, "
          "scheduler, leases, retry, limits, log, auth"),
         ("version: 1\nversion: 1",
-         "version: got the key again on line 2 after line 1, expected it once"),
-        ("a: &x 1\nb: *x", "line 1, column 4: got text that is not YAML (anchors and aliases are "
-         "not supported; write the value in full), expected YAML"),
-        ("a: !!int 5", "a: line 1: got the tag tag:yaml.org,2002:int, expected no tag"),
-        ("a: [1", "line 1, column 6: got text that is not YAML (while parsing a flow sequence, "
-         "expected ',' or ']', but got '<stream end>'), expected YAML"),
-        ("[" * 100_000, "got a file nested too deeply to read, expected a few levels"),
+         "version: got the key again after line 1, expected it once"),
+        ("a: !!int 5", "a: got the tag tag:yaml.org,2002:int, expected no tag; if this is text, "
+         "put the whole value in quotes"),
+        ("a: [1", "invalid YAML: expected ',' or ']', but got '<stream end>'; check the brackets, "
+         "or put the text of a in single quotes"),
+        ("[" * 100_000, "nested too deeply; the limit is 100 levels"),
         ("a" * 1_048_577, "got 1048577 characters, expected at most 1048576"),
     ],
 )  # fmt: skip
@@ -462,9 +461,7 @@ def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:
     )
     latin = tmp_path / "latin.yaml"
     latin.write_bytes(b"cluster_id: caf\xe9\n")
-    with pytest.raises(
-        ConfigError, match="got bytes that are not UTF-8 at 15, expected UTF-8 text"
-    ):
+    with pytest.raises(ConfigError, match="line 1 is not UTF-8"):
         load(latin, env={})
 
 

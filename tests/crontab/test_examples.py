@@ -46,7 +46,9 @@ def test_the_user_crontab_is_imported_whole() -> None:
         "one line\nanother\nand a third\n",
     )
     assert plan.entries[0].env["GREETING"] == "hello from a crontab"
-    assert [(p.line_number, p.severity) for p in plan.problems] == [(11, "warning")]
+    assert [(p.line_number, p.severity) for p in plan.problems] == [
+        (line, "warning") for line in (11, 14, 28, 33)
+    ]
 
 
 def test_the_second_user_crontab_shows_every_refusal() -> None:
@@ -69,7 +71,7 @@ def test_the_system_crontab_is_imported_for_the_user_of_the_worker(
     plan = example("crontab.system", system=True, user=user)
     assert [e.line_number for e in plan.entries] == imported
     assert [p.line_number for p in plan.refused] == refused
-    assert [p.line_number for p in plan.warnings] == [10]
+    assert [p.line_number for p in plan.warnings] == [10, 26, 28]
 
 
 @pytest.mark.parametrize("name", ["crontab.user", "crontab.user2", "crontab.system"])

@@ -193,7 +193,11 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
             "got 'tur' in 'mon,tur' for the day of week, expected 0 to 7 or SUN-SAT",
             "correct the day of week",
         ),
-        ("0 0 * * monday", "got 'monday' for the day of week, " + ITEM, "correct the day of week"),
+        (
+            "0 0 * * monday",
+            "got 'monday' for the day of week, expected three-letter names",
+            "write mon",
+        ),
         ("5* * * * *", "got '5*' for the minute, " + ITEM, "correct the minute"),
         ("0 +5 * * *", "got '+5' for the hour, " + ITEM, "correct the hour"),
         ("\u0661 * * * *", "got '\u0661' for the minute, " + ITEM, "correct the minute"),
@@ -320,7 +324,9 @@ def test_a_leading_dash_only_silenced_cron() -> None:
 def test_percent_signs_are_read_as_cron_reads_them(
     written: str, command: str, stdin: str | None
 ) -> None:
-    entry = only(f"* * * * * {written}\n")
+    found = plan(f"* * * * * {written}\n")
+    (entry,) = found.entries
+    assert ["backslash" in p.message for p in found.problems] == [True] * ("\\\\" in command)
     assert (entry.command, entry.stdin) == (command, stdin)
 
 
@@ -348,7 +354,7 @@ def test_percent_signs_are_read_as_cron_reads_them(
 )
 def test_settings_reach_the_command_as_cron_reads_them(line: str, name: str, value: str) -> None:
     entry = only(f"{line}\n* * * * * true\n")
-    default = {"PATH": "/usr/bin:/bin", "SHELL": "/bin/sh"}
+    default = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "SHELL": "/bin/sh"}
     assert dict(entry.env) == {**default, name: value}
 
 
@@ -367,13 +373,13 @@ def test_shell_and_home_decide_what_runs_and_where() -> None:
     assert (entry.shell, entry.cwd) == ("/bin/bash", "/srv/reports")
     assert dict(entry.env) == {
         "HOME": "/srv/reports",
-        "PATH": "/usr/bin:/bin",
+        "PATH": "/usr/bin:/bin:/usr/sbin:/sbin",
         "SHELL": "/bin/bash",
     }
     assert entry.notes[-1] == "runs in /srv/reports, from HOME"
     assert entry.payload().to_json_bytes() == (
         b'{"command":"pwd","cwd":"/srv/reports","env":{"HOME":"/srv/reports",'
-        b'"PATH":"/usr/bin:/bin","SHELL":"/bin/bash"},"shell":"/bin/bash","stdin":null}'
+        b'"PATH":"/usr/bin:/bin:/usr/sbin:/sbin","SHELL":"/bin/bash"},"shell":"/bin/bash","stdin":null}'
     )
 
 
@@ -437,7 +443,8 @@ def test_settings_that_mean_less_here_are_remarked_on(line: str, message: str) -
 def test_lines_below_a_setting_that_cannot_be_read_are_refused(line: str, message: str) -> None:
     name = line.partition("=")[0]
     found = plan(
-        f"{line}\n0 0 * * * a\n{name}=/UTC\n0 0 * * * b\n".replace("CRON_TZ=/", "CRON_TZ=")
+        f"{line}\n0 0 * * * a\n{name}=/UTC\n0 0 * * * b\n".replace("CRON_TZ=/", "CRON_TZ="),
+        zone="UTC",
     )
     assert [(p.line_number, p.severity, p.message) for p in found.problems] == [
         (1, "refused", message),
@@ -458,7 +465,7 @@ def test_cron_tz_holds_for_the_lines_below_it_and_empty_ends_it() -> None:
         "0 1 * * * a\nCRON_TZ=Europe/Berlin\n0 1 * * * b\nCRON_TZ='Asia/Kathmandu'\n"
         "0 1 * * * c\nCRON_TZ=\n0 1 * * * d\n"
     )
-    assert found.problems == ()
+    assert [(p.line_number, p.severity) for p in found.problems] == [(2, "warning"), (4, "warning")]
     assert [(e.time_zone, e.notes) for e in found.entries] == [
         ("Europe/Rome", ("time zone Europe/Rome, without CRON_TZ",)),
         ("Europe/Berlin", ("time zone Europe/Berlin from CRON_TZ on line 2",)),
@@ -469,7 +476,8 @@ def test_cron_tz_holds_for_the_lines_below_it_and_empty_ends_it() -> None:
 
 def test_a_line_whose_zone_nobody_knows_is_refused() -> None:
     found = plan("0 1 * * * a\nCRON_TZ=UTC\n0 1 * * * b\n", zone=None)
-    assert [(p.line_number, p.severity, p.message, p.fix) for p in found.problems] == [
+    assert [p.line_number for p in found.warnings] == [2]
+    assert [(p.line_number, p.severity, p.message, p.fix) for p in found.refused] == [
         (
             1,
             "refused",
@@ -519,14 +527,15 @@ def test_a_system_crontab_names_its_users() -> None:
             3,
             "refused",
             "runs as root, but the worker's user is ann",
-            "pass --user root if the shell workers run as root; or write `ann sudo -u root ...`",
+            "pass --user root if the shell workers run as root; or "
+            "--all-users to run each line as its own user",
         ),
         (
             4,
             "refused",
             "runs as bob:staff, but the worker's user is ann",
-            "pass --user bob:staff if the shell workers run as bob:staff; or write "
-            "`ann sudo -u bob:staff ...`",
+            "pass --user bob:staff if the shell workers run as bob:staff; or "
+            "--all-users to run each line as its own user",
         ),
     ]
 

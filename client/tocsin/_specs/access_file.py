@@ -8,10 +8,11 @@ from dataclasses import asdict
 from datetime import UTC
 from typing import Any
 
+from tocsin._input.documents import read_document
+from tocsin._input.tree import Fault, Tree, join, known_keys, shown
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import parse_instant
-from tocsin._specs.tree import as_list, as_text, check_keys
-from tocsin._strict_yaml import Tree, join, read, shown
+from tocsin._specs.tree import as_list, as_text
 from tocsin._transport.credentials import PREFIX, format_hash, parse_hash
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal, Token
 
@@ -24,10 +25,10 @@ def read_access(text: str, source: str) -> AccessPolicy:
     """Parses an access file. Raises SpecError with everything that is wrong in it."""
     if _SECRET.search(text):
         raise SpecError(f"{source} contains a token; an access file holds only their hashes")
-    tree, found = read(text)
-    faults = [str(fault) for fault in found]
+    parsed = read_document(text)
+    tree, faults = parsed.node.tree(), parsed.faults
     if tree is None and not faults:
-        faults.append("got nothing, expected namespaces or principals")
+        faults.append(Fault("", "got nothing, expected namespaces or principals"))
     top = _mapping(tree, "", faults, ("namespaces", "principals"))
     namespaces = [
         _namespace(name, value, faults)
@@ -43,7 +44,7 @@ def read_access(text: str, source: str) -> AccessPolicy:
         for number, item in enumerate(as_list(fields.get("tokens"), path, faults)):
             tokens.append(_token(name, item, join(path, number), faults))
     if faults:
-        raise SpecError(f"{source}: {'; '.join(faults)}")
+        raise SpecError(f"{source}: {parsed.errors()}")
     return AccessPolicy(tuple(principals), tuple(namespaces), tuple(tokens))
 
 
@@ -69,7 +70,7 @@ def access_document(policy: AccessPolicy) -> dict[str, Any]:
     return {"namespaces": namespaces} | ({"principals": principals} if principals else {})
 
 
-def _namespace(name: str, value: Tree, faults: list[str]) -> NamespacePolicy:
+def _namespace(name: str, value: Tree, faults: list[Fault]) -> NamespacePolicy:
     path = join("namespaces", name)
     fields = _mapping(
         value, path, faults, ("queues", "fence_prefixes", "max_jobs", "max_pending_runs")
@@ -83,7 +84,7 @@ def _namespace(name: str, value: Tree, faults: list[str]) -> NamespacePolicy:
     )
 
 
-def _token(principal: str, value: Tree, path: str, faults: list[str]) -> Token:
+def _token(principal: str, value: Tree, path: str, faults: list[Fault]) -> Token:
     fields = (
         {"hash": value}
         if isinstance(value, str)
@@ -94,30 +95,28 @@ def _token(principal: str, value: Tree, path: str, faults: list[str]) -> Token:
         expire_time = parse_instant(expires, UTC) if "expires" in fields else None
         return Token(parse_hash(fields.get("hash")).hex(), principal, expire_time)
     except ValueError as error:
-        faults.append(f"{path}: {error}")
+        faults.append(Fault(path, str(error)))
         return Token("", principal)
 
 
 def _mapping(
-    value: Tree, path: str, faults: list[str], keys: Sequence[str] = ()
+    value: Tree, path: str, faults: list[Fault], keys: Sequence[str] = ()
 ) -> dict[str, Tree]:
     if not isinstance(value, dict):
         if value is not None:
-            faults.append(f"{path or 'top level'}: got {shown(value)}, expected a mapping")
+            faults.append(Fault(path, f"got {shown(value)}, expected a mapping"))
         return {}
-    if keys:
-        check_keys(value, keys, path, faults)
-    return value
+    return known_keys(value, keys, path, faults) if keys else value
 
 
-def _texts(fields: dict[str, Tree], key: str, path: str, faults: list[str]) -> tuple[str, ...]:
+def _texts(fields: dict[str, Tree], key: str, path: str, faults: list[Fault]) -> tuple[str, ...]:
     path = join(path, key)
     return tuple(as_text(item, path, faults) for item in as_list(fields.get(key), path, faults))
 
 
-def _quota(fields: dict[str, Tree], key: str, path: str, faults: list[str]) -> int:
-    text = as_text(fields.get(key), join(path, key), faults) or "0"
+def _quota(fields: dict[str, Tree], key: str, path: str, faults: list[Fault]) -> int:
+    text = as_text(fields.get(key, "0"), join(path, key), faults)
     if re.fullmatch(r"[0-9]{1,9}", text):
         return int(text)
-    faults.append(f"{join(path, key)}: got {shown(text)}, expected 0 to {QUOTA_MAX}")
+    faults.append(Fault(join(path, key), f"got {shown(text)}, expected 0 to {QUOTA_MAX}"))
     return 0

@@ -6,20 +6,55 @@ nodes to say.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 
-from tocsin._specs.tree import as_list, as_text, check_keys
-from tocsin._strict_yaml import Tree, join, read, shown
+from tocsin._input.documents import DocumentError, definitions
+from tocsin._input.tree import NO_VALUE, Fault, Node, Tree, join, known_keys, shown
+from tocsin._specs.times import iso_clock, iso_date, zone_name
+from tocsin._specs.tree import as_list, as_text
 from tocsin.calendar import Calendar, CalendarDates, CalendarWindow, Weekday
 from tocsin.errors import ConfigError
 
 _WEEK = tuple(day for day in Weekday if day is not Weekday.UNKNOWN)
 _SHORT = {day[:3]: day for day in _WEEK}
 _KEYS = ("name", "time_zone", "description", "dates", "weekly", "cron")
+_KEYS_BY_API_FIELD = {
+    "windows": "weekly",
+    "crons": "cron",
+    "weekdays": "days",
+    "start": "from",
+    "end": "to",
+}
+_API_PATH = re.compile(r"\bcalendar\.([\w.\[\]]+?)(?:\.first|\.last)?(?=: )")
+_RANGE = re.compile(r" to | - |\.\.|\u2013", re.IGNORECASE)
 
 
-def read_calendar(text: str, source: str = "the file") -> Calendar:
-    """Reads a calendar from YAML.
+@dataclass(frozen=True)
+class CalendarDocument:
+    """One calendar of a file. An iCalendar file has no node."""
+
+    source: str
+    calendar: Calendar
+    warnings: Sequence[Fault]
+    node: Node | None = None
+
+    def explain(self, message: str) -> str:
+        """Replaces the API paths in an error from the cluster with the file's keys and lines."""
+
+        def written(match: re.Match[str]) -> str:
+            path = re.sub(r"\w+", lambda key: _KEYS_BY_API_FIELD.get(key[0], key[0]), match[1])
+            if self.node is None:
+                return path
+            path, node = self.node.find(path)
+            return f"line {node.line}, {path}"
+
+        return f"{self.source}: {_API_PATH.sub(written, message)}"
+
+
+def read_calendars(text: str, source: str = "the file") -> list[CalendarDocument]:
+    """Reads a calendar from each document or list item.
 
         name: billing/holidays
         time_zone: Europe/Berlin
@@ -30,29 +65,45 @@ def read_calendar(text: str, source: str = "the file") -> Calendar:
         cron: ["* 12 * * *"]
 
     Raises:
-        ConfigError: with everything that is wrong in it.
+        ConfigError: with everything that is wrong in the first invalid calendar.
     """
-    tree, found = read(text)
-    faults = [str(fault) for fault in found]
-    if not faults and not isinstance(tree, dict):
-        faults.append(f"got {shown(tree)}, expected a mapping with the keys {', '.join(_KEYS)}")
-    calendar = Calendar(name="")
-    if not faults:
-        assert isinstance(tree, dict)
-        calendar = _calendar(tree, faults)
-    if faults:
-        raise ConfigError(f"{source}: {'; '.join(faults)}")
-    return calendar
+    documents = []
+    try:
+        for parsed in definitions(text):
+            tree = parsed.node.tree()
+            if not parsed.faults and isinstance(tree, dict):
+                calendar = _calendar(tree, parsed.faults)
+                empty = map(parsed.node.locate, _empty_values(tree, ""))
+                warnings = [*parsed.warnings, *empty]
+                documents.append(CalendarDocument(source, calendar, warnings, parsed.node))
+            elif not parsed.faults:
+                expected = f"a mapping with the keys {', '.join(_KEYS)}"
+                parsed.faults.append(Fault("", f"got {shown(tree)}, expected {expected}"))
+            if parsed.faults:
+                raise ConfigError(f"{source}: {parsed.errors()}")
+    except DocumentError as error:
+        raise ConfigError(f"{source}: {error}") from error
+    if not documents:
+        raise ConfigError(f"{source}: got nothing, expected a calendar")
+    return documents
 
 
-def _calendar(tree: Mapping[str, Tree], faults: list[str]) -> Calendar:
-    check_keys(tree, _KEYS, "", faults)
+def _empty_values(tree: Tree, path: str) -> Iterator[Fault]:
+    if tree in (None, ""):
+        yield Fault(path, NO_VALUE)
+    elif isinstance(tree, dict | list):
+        for key, value in tree.items() if isinstance(tree, dict) else enumerate(tree):
+            yield from _empty_values(value, join(path, key))
+
+
+def _calendar(tree: Mapping[str, Tree], faults: list[Fault]) -> Calendar:
+    tree = known_keys(tree, _KEYS, "", faults)
     name = as_text(tree.get("name"), "name", faults)
     if not name:
-        faults.append("name: got nothing, expected namespace/calendar")
+        faults.append(Fault("name", "got nothing, expected namespace/calendar"))
     return Calendar(
         name=name,
-        time_zone=as_text(tree.get("time_zone"), "time_zone", faults),
+        time_zone=zone_name(as_text(tree.get("time_zone"), "time_zone", faults)),
         description=as_text(tree.get("description"), "description", faults),
         dates=tuple(
             _dates(item, join("dates", number), faults)
@@ -69,33 +120,38 @@ def _calendar(tree: Mapping[str, Tree], faults: list[str]) -> Calendar:
     )
 
 
-def _dates(item: Tree, path: str, faults: list[str]) -> CalendarDates:
-    first, _, last = as_text(item, path, faults).partition(" to ")
-    return CalendarDates(first.strip(), last.strip())
+def _dates(item: Tree, path: str, faults: list[Fault]) -> CalendarDates:
+    return CalendarDates(*map(iso_date, _RANGE.split(as_text(item, path, faults), maxsplit=1)))
 
 
-def _window(item: Tree, path: str, faults: list[str]) -> CalendarWindow:
+def _window(item: Tree, path: str, faults: list[Fault]) -> CalendarWindow:
     if not isinstance(item, dict):
-        faults.append(f"{path}: got {shown(item)}, expected a mapping such as {{days: SAT-SUN}}")
+        faults.append(
+            Fault(path, f"got {shown(item)}, expected a mapping such as {{days: SAT-SUN}}")
+        )
         return CalendarWindow(())
-    check_keys(item, ("days", "from", "to"), path, faults)
+    item = known_keys(item, ("days", "from", "to"), path, faults)
     where = join(path, "days")
     days: list[Weekday] = []
     for number, part in enumerate(as_list(item.get("days"), where, faults)):
         text = as_text(part, join(where, number), faults)
-        days += _days(text, where, faults)
+        text = re.sub(
+            r" ?(?:-|\u2013|\.\.) ?| (?:TO|THROUGH) ", "-", " ".join(text.upper().split())
+        )
+        for word in re.split(r",? AND |[ ,;/&+]+", text.strip(",")):
+            days += _days(word, where, faults)
     return CalendarWindow(
         days,
-        as_text(item.get("from"), join(path, "from"), faults) or "00:00",
-        as_text(item.get("to"), join(path, "to"), faults) or "24:00",
+        iso_clock(as_text(item.get("from"), join(path, "from"), faults)) or "00:00",
+        iso_clock(as_text(item.get("to"), join(path, "to"), faults)) or "24:00",
     )
 
 
-def _days(text: str, path: str, faults: list[str]) -> list[Weekday]:
+def _days(text: str, path: str, faults: list[Fault]) -> list[Weekday]:
     """The days of `SAT` or `MON-FRI`; a range may go over the end of the week."""
     first, dash, last = (part.strip().upper()[:3] for part in text.partition("-"))
     if first not in _SHORT or (dash and last not in _SHORT):
-        faults.append(f"{path}: got {shown(text)}, expected days such as SAT or MON-FRI")
+        faults.append(Fault(path, f"got {shown(text)}, expected days such as SAT or MON-FRI"))
         return []
     begin = _WEEK.index(_SHORT[first])
     length = (_WEEK.index(_SHORT[last]) - begin) % 7 if dash else 0

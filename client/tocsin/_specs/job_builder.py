@@ -14,7 +14,7 @@ from tocsin._specs.job_fields import (
     Field,
 )
 from tocsin._specs.payload import check_json, check_stock
-from tocsin._specs.times import in_zone
+from tocsin._specs.relative_times import RelativeTime, resolve_time
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     Job,
@@ -73,13 +73,13 @@ def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
     zone: str | None = options["tz"]
     _check_required(SCHEDULE_FIELDS, options)
     bounds: dict[str, datetime | None] = {
-        f"{name}_time": options[name] and in_zone(options[name], zone, option=f"--{name}")
+        f"{name}_time": options[name] and resolve_time(options[name], zone, option=f"--{name}")
         for name in ("start", "end")
     }
     if any(bounds.values()) and not options["cron"] and not options["every"]:
         raise SpecError("--start and --end need a --cron or an --every")
     times = [time for time in (*options["at"], options["start"], options["end"]) if time]
-    naive = any(time.tzinfo is None for time in times)
+    naive = any(isinstance(time, RelativeTime) or time.tzinfo is None for time in times)
     if zone and not options["cron"] and not naive:
         raise SpecError("--tz needs a --cron, or a time without an offset")
     crons = [
@@ -93,7 +93,7 @@ def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
         for expr in options["cron"]
     ]
     intervals = [Every(interval, **bounds) for interval in options["every"]]
-    instants = [At(in_zone(time, zone, option="--at")) for time in options["at"]]
+    instants = [At(resolve_time(time, zone, option="--at")) for time in options["at"]]
     return [*crons, *intervals, *instants]
 
 

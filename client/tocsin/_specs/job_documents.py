@@ -1,4 +1,4 @@
-"""Jobs written down in YAML: one document each, with the words of `tocsin job create`.
+"""Job files: one job per document or list item, with the options of `tocsin job create`.
 
     job: billing/report
     schedules:
@@ -18,30 +18,41 @@ they say unless quoted. All faults of all documents are found before anything is
 from __future__ import annotations
 
 import base64
-import difflib
 import json
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-import yaml
-
-from tocsin import _strict_yaml
+from tocsin._input.documents import DocumentError, Parsed, definitions
+from tocsin._input.files import MIB
+from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import build_job, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
+from tocsin._specs.relative_times import RelativeTime
 from tocsin._specs.values import Pairs
-from tocsin._strict_yaml import Fault, join, shown
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
+
+FILE_BYTES_MAX = 64 * MIB
 
 _JSON_KEYS = ("args", "http")
 _PAYLOAD_KEYS = ("args", "payload_base64")
 # What a document has beside the options of `tocsin job create`.
 _OWN_KEYS = ("job", "schedules", "args", "http", "payload_base64")
+_KEYS = frozenset({*_OWN_KEYS, *(field.key for field in FIELDS)})
+_SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
+_SCHEDULE_KINDS = ("cron", "every", "at")  # in the order of `schedules_of`
+# The keys that can set each field that the cluster names in its errors.
+_KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field.attribute} | {
+    "payload": ("payload", *_PAYLOAD_KEYS, "http", "command", "url"),
+    "start_time": ("start",),
+    "end_time": ("end",),
+}
+_API_PATH = re.compile(r"\bjob\.(?:schedules\[(\d+)\]\.?)?([\w.]*)(\[[^:]*)?(?=: )")
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
 
@@ -52,11 +63,42 @@ class Document:
 
     where: str
     job: Job
+    node: Node
 
     @property
     def name(self) -> str:
         """Full name of the job."""
         return full_name(self.job.name)
+
+    def explain(self, message: str) -> str:
+        """Replaces the API paths in an error from the cluster with the file's keys and lines."""
+
+        def written(match: re.Match[str]) -> str:
+            parent, kind = "", ""
+            schedules = list(_schedule_paths(self.node, ""))
+            if match[1] and int(match[1]) < len(schedules):
+                parent, kind = schedules[int(match[1])]
+            keys = _KEYS_BY_API_FIELD.get(match[2], (match[2],))
+            for key in (kind,) if kind and match[2] in _SCHEDULE_KINDS else (*keys, kind):
+                path, node = self.node.find(join(parent, key) + (match[3] or ""))
+                if key and node is not self.node.find(parent)[1]:
+                    return f"line {node.line}, {path}"
+            return f"line {self.node.line}, {keys[0]}"
+
+        return _API_PATH.sub(written, message)
+
+
+def _schedule_paths(node: Node, path: str) -> Iterator[tuple[str, str]]:
+    """For each schedule of a job, the path of its mapping and its key there."""
+    for key in (*_SCHEDULE_KINDS, "schedules"):
+        _, found = node.find(key)
+        if found is node or found.tree() is None:
+            continue
+        for index, item in enumerate(found.value if isinstance(found.value, list) else [found]):
+            if key == "schedules":
+                yield from _schedule_paths(item, join(key, index))
+            else:
+                yield path, join(key, index)
 
 
 class BadDocuments(Exception):
@@ -84,6 +126,7 @@ class Documents:
     good: list[Document]
     names: frozenset[str]
     faults: list[Fault]
+    warnings: list[Fault]
 
 
 def read_documents(texts: Mapping[str, str]) -> list[Document]:
@@ -98,36 +141,42 @@ def read_documents(texts: Mapping[str, str]) -> list[Document]:
     return found.good
 
 
-def read_what_is_good(texts: Mapping[str, str]) -> Documents:
-    """The jobs of some files, by name of the file, and every fault of every document."""
+def read_what_is_good(
+    texts: Mapping[str, str], progress: Callable[[], None] = lambda: None
+) -> Documents:
+    """Reads the jobs of files, given by name. Calls `progress` after each job."""
     faults: list[Fault] = []
+    warnings: list[Fault] = []
     documents: list[Document] = []
     seen: dict[str, str] = {}
-    for source, text in texts.items():
-        for number, node in enumerate(_nodes(source, text, faults), start=1):
-            where = f"{source}, document {number}"
-            job = _job(node, where, faults)
-            full = full_name(_name_in(node) if job is None else job.name)
-            if job is not None and full in seen:
-                faults.append(Fault(where, f"job {full} is already defined in {seen[full]}"))
-                continue
-            seen.setdefault(full, where)
-            if job is not None:
-                documents.append(Document(f"{where} ({full})", job))
+    for where, parsed in _definitions(texts, faults, warnings):
+        job = None if parsed.faults else _job(parsed)
+        faults += _located(parsed.faults, parsed.node, where)
+        warnings += _located(parsed.warnings, parsed.node, where)
+        if len(faults) > FAULTS_MAX:
+            faults[FAULTS_MAX:] = [Fault(where, f"stopped at the limit of {FAULTS_MAX} errors")]
+            return Documents([], frozenset(), faults, [])
+        progress()
+        full = full_name(_name_in(parsed.node) if job is None else job.name)
+        if job is not None and full in seen:
+            message = f"job {full} is already defined in {seen[full]}"
+            faults.append(Fault(where, message, parsed.node.line))
+            continue
+        seen.setdefault(full, where)
+        if job is not None:
+            documents.append(Document(f"{where} ({full})", job, parsed.node))
     if not documents and not faults:
         faults.append(Fault(", ".join(texts), "no job definitions found"))
     _, circular = _layered(documents)
     faults.extend(_cycles(circular))
     good = [document for document in documents if document.name not in circular]
-    return Documents(good, frozenset(seen), faults)
+    return Documents(good, frozenset(seen), faults, warnings)
 
 
-def _name_in(node: yaml.Node) -> str:
+def _name_in(node: Node) -> str:
     """The name of the job of a document in which something is wrong; empty if that is."""
-    for key, value in node.value if isinstance(node, yaml.MappingNode) else ():
-        if key.value == "job" and isinstance(value, yaml.ScalarNode):
-            return str(value.value)
-    return ""
+    name = node.find("job")[1].value
+    return name if isinstance(name, str) else ""
 
 
 def layers(documents: Sequence[Document]) -> list[list[Document]]:
@@ -191,36 +240,37 @@ def _chain(names: Sequence[str]) -> str:
     return " after ".join(names)
 
 
-def _nodes(source: str, text: str, faults: list[Fault]) -> Iterator[yaml.Node]:
-    """The documents of one file that are not empty."""
-    if len(text) > _strict_yaml.TEXT_CHARS_MAX * 16:
-        faults.append(Fault(source, f"the file is too large ({len(text)} characters)"))
-        return
-    try:
-        for node in yaml.compose_all(text, Loader=_strict_yaml.TextLoader):
-            if not (isinstance(node, yaml.ScalarNode) and node.value in ("", "~", "null")):
-                yield node
-    except (yaml.YAMLError, RecursionError) as error:
-        mark = getattr(error, "problem_mark", None)
-        line = f", line {mark.line + 1}" if mark else ""
-        told = getattr(error, "problem", None) or type(error).__name__
-        faults.append(Fault(f"{source}{line}", f"invalid YAML: {told}"))
+def _definitions(
+    texts: Mapping[str, str], faults: list[Fault], warnings: list[Fault]
+) -> Iterator[tuple[str, Parsed]]:
+    for source, text in texts.items():
+        number = 0
+        try:
+            for number, parsed in enumerate(definitions(text), start=1):
+                yield f"{source}, document {number}", parsed
+            if not number and len(texts) > 1:
+                warnings.append(Fault(source, "the file defines no jobs"))
+        except DocumentError as error:
+            faults.append(replace(error.fault, path=source))
 
 
-def _job(node: yaml.Node, where: str, faults: list[Fault]) -> Job | None:
-    before = len(faults)
-    found: list[Fault] = []
-    tree = _strict_yaml.tree(node, found)
-    faults.extend(Fault(f"{where}, {f.path}" if f.path else where, f.message) for f in found)
-    if len(faults) > before:
-        return None
+def _located(faults: Sequence[Fault], node: Node, where: str) -> Iterator[Fault]:
+    for fault in map(node.locate, faults[: FAULTS_MAX + 1]):
+        yield replace(fault, path=f"{where}, {fault.path}" if fault.path else where)
+
+
+def _job(parsed: Parsed) -> Job | None:
+    """Builds the job, or adds to `parsed.faults`."""
+    node, faults = parsed.node, parsed.faults
+    tree = node.tree()
     if not isinstance(tree, dict):
-        faults.append(Fault(where, f"got {shown(tree)}, expected the keys of a job"))
+        faults.append(Fault("", f"got {shown(tree)}, expected the keys of a job"))
         return None
-    reader = _Reader(where, faults)
+    reader = _Reader(faults, parsed.warnings)
+    tree = known_keys(tree, _KEYS, "", faults)
     name = tree.pop("job", None)
     if not isinstance(name, str):
-        faults.append(Fault(f"{where}, job", f"got {shown(name)}, expected the name of a job"))
+        reader.fault("job", f"got {shown(name)}, expected the name of a job")
     so_far = len(faults)
     values = {key: _json_of(node, key, reader) for key in _JSON_KEYS if key in tree}
     is_json = len(faults) == so_far
@@ -228,19 +278,19 @@ def _job(node: yaml.Node, where: str, faults: list[Fault]) -> Job | None:
         tree.pop(key)
     if "payload_base64" in tree:
         values["payload_base64"] = tree.pop("payload_base64")
-    schedules = tree.pop("schedules", None)
+    schedules = tree.get("schedules")
     options = reader.options(tree, FIELDS, "")
     each = _schedules(schedules, reader)
     if is_json:
         _add_work(values, options, reader)
-    if len(faults) > before:
+    if faults:
         return None
     assert isinstance(name, str), "it was found to be text"
     try:
         made = build_job(name, options)
         return replace(made, schedules=(*made.schedules, *each))
     except (ValueError, TypeError) as error:
-        faults.append(Fault(where, _with_keys(error)))
+        faults.append(Fault("", _with_keys(error)))
         return None
 
 
@@ -257,10 +307,11 @@ def _schedules(value: Any, reader: _Reader) -> list[Any]:
         if not isinstance(item, dict):
             reader.fault(path, f"got {shown(item)}, expected one of cron, every or at")
             continue
-        if sum(key in item for key in ("cron", "every", "at")) != 1:
+        keys = known_keys(item, _SCHEDULE_KEYS, path, reader.faults)
+        if sum(key in keys for key in _SCHEDULE_KINDS) != 1:
             reader.fault(path, "expected exactly one of cron, every or at")
             continue
-        options = reader.options(item, SCHEDULE_FIELDS, path)
+        options = reader.options(keys, SCHEDULE_FIELDS, path)
         try:
             made.extend(schedules_of(options))
         except ValueError as error:
@@ -300,12 +351,12 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
 class _Reader:
     """Parses the fields of one document and collects its errors."""
 
-    def __init__(self, where: str, faults: list[Fault]) -> None:
-        self._where = where
-        self._faults = faults
+    def __init__(self, faults: list[Fault], warnings: list[Fault]) -> None:
+        self.faults = faults
+        self._warnings = warnings
 
     def fault(self, path: str, message: str) -> None:
-        self._faults.append(Fault(f"{self._where}, {path}", message))
+        self.faults.append(Fault(path, message))
 
     def options(
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
@@ -320,22 +371,23 @@ class _Reader:
                 options[key] = _parsed(field, tree[key])
             except ValueError as error:
                 self.fault(join(path, key), str(error))
-        for key in tree:
-            if key not in known:
-                names = sorted([*known, *(() if path else _OWN_KEYS)])
-                close = difflib.get_close_matches(key, names, n=1)
-                told = (
-                    f"did you mean {close[0]}?" if close else f"expected one of {', '.join(names)}"
-                )
-                self.fault(join(path, key), f"unknown key; {told}")
+        for key, value in tree.items():
+            if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
+                self._warnings.append(Fault(join(path, key), NO_VALUE))
         return options
 
 
 def _parsed(field: Field, value: Any) -> Any:
     def one(item: Any) -> Any:
         if not isinstance(item, str):
-            raise SpecError(f"got {shown(item)}, expected text")
-        return field.kind.parse(item)
+            raise SpecError(f"got {shown(item)}, expected text; put the value in quotes")
+        found = field.kind.parse(item)
+        if isinstance(found, RelativeTime):
+            raise SpecError(
+                f"{shown(item)} is not a time that stays the same when the file is applied again: "
+                "write it like 2026-11-29T07:00:00Z, or use cron for a daily time"
+            )
+        return found
 
     if isinstance(field.kind, Pairs):
         if not isinstance(value, dict):
@@ -346,25 +398,22 @@ def _parsed(field: Field, value: Any) -> Any:
     return one(value)
 
 
-def _json_of(node: yaml.Node, key: str, reader: _Reader) -> Any:
+def _json_of(node: Node, key: str, reader: _Reader) -> Any:
     """The value of a key as JSON has it."""
-    assert isinstance(node, yaml.MappingNode), "it was read as one"
-    for key_node, value in node.value:
-        if key_node.value == key:
-            try:
-                return _json_value(value)
-            except (ValueError, RecursionError) as error:
-                reader.fault(key, str(error))
-    return None
+    try:
+        return _json_value(node.find(key)[1])
+    except ValueError as error:
+        reader.fault(key, str(error))
+        return None
 
 
-def _json_value(node: yaml.Node) -> Any:
-    if isinstance(node, yaml.MappingNode):
-        return {str(key.value): _json_value(value) for key, value in node.value}
-    if isinstance(node, yaml.SequenceNode):
+def _json_value(node: Node) -> Any:
+    if isinstance(node.value, dict):
+        return {key: _json_value(value) for key, value in node.value.items()}
+    if isinstance(node.value, list):
         return [_json_value(item) for item in node.value]
-    text = str(node.value)
-    if not isinstance(node, yaml.ScalarNode) or node.style is not None:
+    text = node.value
+    if not node.plain:
         return text
     if text in _WORDS:
         return _WORDS[text]

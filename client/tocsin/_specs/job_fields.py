@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
+from tocsin._specs.times import zone_name
 from tocsin._specs.values import AFTER, DURATION, INSTANT, PAYLOAD, Choice, Number, Pairs, Text
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import DstFold, DstGap
@@ -71,10 +72,16 @@ SCHEDULE_FIELDS = (
         "Run on a cron schedule: 5 fields, or 6 with seconds first.",
         repeated=True,
     ),
-    Field("at", INSTANT, "Run once, at a time such as 2026-11-29T07:00:00Z.", repeated=True),
+    Field(
+        "at",
+        INSTANT,
+        "Run once: now, +2h, 09:00, 'tomorrow 09:00' or 2026-11-29T07:00:00Z. A time without a "
+        "date is in --tz, or else in this machine's zone.",
+        repeated=True,
+    ),
     Field(
         "tz",
-        Text("ZONE"),
+        Text("ZONE", zone_name),
         "IANA time zone for --cron (UTC if omitted) and for times without an offset.",
     ),
     Field(

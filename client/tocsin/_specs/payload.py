@@ -14,6 +14,9 @@ from tocsin.workers.notify_payload import NotifyPayload, NotifyPayloadError
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
+DEPTH_MAX = 500  # Handlers parse payloads recursively.
+_TOO_DEEP = f"is nested too deeply; the limit is {DEPTH_MAX} levels"
+
 
 def check_stock(handler: str, payload: bytes) -> None:
     """Looks at a payload that a stock worker would be given, as it will.
@@ -28,6 +31,8 @@ def check_stock(handler: str, payload: bytes) -> None:
             ShellPayload.from_json_bytes(payload or b"{}")
         elif handler == NOTIFY_HANDLER:
             NotifyPayload.from_json_bytes(payload or b"{}")
+    except RecursionError:
+        raise SpecError(f"--payload {_TOO_DEEP}") from None
     except (HttpPayloadError, NotifyPayloadError, ShellPayloadError, TypeError) as error:
         raise SpecError(f"--payload, for handler {handler}: {error}") from error
 
@@ -76,11 +81,27 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
 
     try:
         read = json.loads(payload, parse_constant=_no_constant, object_pairs_hook=members)
+        _check_depth(read)
+    except RecursionError:
+        raise SpecError(f"{option} {_TOO_DEEP}") from None
     except ValueError as error:
         raise SpecError(f"{option} is not JSON ({error}); {advice}") from error
     if twice:
         raise SpecError(f"{option} has {twice[0]!r} twice in one object; keys must be unique")
     return read
+
+
+def _check_depth(value: object) -> None:
+    """The depth at which `json` itself gives up depends on the Python version."""
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        parents = [item for item in level if isinstance(item, dict | list)]
+        if not parents:
+            return
+        level = [
+            item for one in parents for item in (one.values() if isinstance(one, dict) else one)
+        ]
+    raise RecursionError
 
 
 def _no_constant(name: str) -> Never:

@@ -6,7 +6,9 @@ UTC unless `show_local` selects the local zone.
 
 from __future__ import annotations
 
+import functools
 import math
+import re
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from tocsin._specs.errors import SpecError
@@ -23,12 +25,49 @@ def parse_duration(text: str) -> timedelta:
 
 
 def parse_instant(text: str, zone: tzinfo | None = None) -> datetime:
-    """Parses ISO 8601. A time without an offset is in `zone`, or stays naive for `in_zone`."""
+    """Parses ISO 8601, or a date and a time of day, optionally followed by UTC or a zone name.
+
+    A time without an offset is in `zone`, or stays naive for `in_zone`.
+    """
+    rest, named = split_zone(text)
     try:
-        found = datetime.fromisoformat(text.strip())
+        found = datetime.fromisoformat(_iso_instant(rest))
     except ValueError:
         raise SpecError(f"{text!r} is not a time: write it like 2026-11-29T07:00:00Z") from None
-    return found if found.tzinfo else found.replace(tzinfo=zone)
+    if found.tzinfo and named and found.utcoffset() != named.utcoffset(found.replace(tzinfo=None)):
+        raise SpecError(f"the offset and the zone of {text!r} disagree: keep one")
+    return found if found.tzinfo else found.replace(tzinfo=named or zone)
+
+
+def split_zone(text: str) -> tuple[str, tzinfo | None]:
+    """Removes a final UTC, GMT, Z or IANA name. Abbreviations such as CST are ambiguous."""
+    text = " ".join(text.split())
+    if utc := re.search(r"(?i)(?: |(?<=\d))(?:utc|gmt|z)$", text):
+        return text[: utc.start()], UTC
+    rest, _, last = text.rpartition(" ")
+    return (rest, known_zone(last)) if rest and re.match("[A-Za-z]+/", last) else (text, None)
+
+
+def _iso_instant(text: str) -> str:
+    parts = re.fullmatch(r"([\d./-]+)[Tt ]([^+-]+)([+-][\d:]+)?", text)
+    return (
+        f"{iso_date(parts[1])}T{iso_clock(parts[2])}{parts[3] or ''}" if parts else iso_date(text)
+    )
+
+
+def iso_date(text: str) -> str:
+    """Rewrites a year-first date such as 2040/1/2 as 2040-01-02. Other text is only trimmed."""
+    parts = re.fullmatch(r"(\d{4})([./-])(\d\d?)\2(\d\d?)", text.strip())
+    return f"{parts[1]}-{parts[3]:0>2}-{parts[4]:0>2}" if parts else text.strip()
+
+
+def iso_clock(text: str) -> str:
+    """Rewrites a time of day such as 9:00 or 9am as 09:00. Other text is only trimmed."""
+    text = text.strip()
+    if parts := re.fullmatch(r"(0?[1-9]|1[0-2])((?::\d\d){0,2})\s?([ap])\.?m\.?", text.lower()):
+        hour = int(parts[1]) % 12 + (12 if parts[3] == "p" else 0)
+        return f"{hour:02}{parts[2] or ':00'}"
+    return f"0{text}" if re.match(r"\d:", text) else text
 
 
 def in_zone(value: datetime, zone: str | None, *, option: str) -> datetime:
@@ -42,14 +81,28 @@ def in_zone(value: datetime, zone: str | None, *, option: str) -> datetime:
     Raises:
         SpecError: it has no zone and none is named, or the zone is not known.
     """
-    if value.tzinfo is not None:
-        return value.astimezone(UTC)
-    if zone is None:
+    if value.tzinfo is None and zone is None:
         raise SpecError(
             f"{option} {value.isoformat()} has no zone: end it in Z or an offset such as +01:00, "
             "or give a time zone (tz)"
         )
-    return value.replace(tzinfo=known_zone(zone)).astimezone(UTC)
+    try:
+        return value.replace(tzinfo=value.tzinfo or known_zone(zone or "")).astimezone(UTC)
+    except OverflowError:
+        raise SpecError(f"{option} {value.isoformat()} is out of range") from None
+
+
+@functools.lru_cache(maxsize=1024)
+def zone_name(text: str) -> str:
+    """The proper spelling of a zone. An unknown name is kept, because the cluster may know it."""
+    return _zone_names().get(text.strip().lower().replace(" ", "_"), text)
+
+
+@functools.cache
+def _zone_names() -> dict[str, str]:
+    import zoneinfo  # noqa: PLC0415 - keeps `tocsin --help` quick
+
+    return {name.lower(): name for name in zoneinfo.available_timezones()}
 
 
 def known_zone(zone: str) -> tzinfo:
@@ -57,7 +110,7 @@ def known_zone(zone: str) -> tzinfo:
     import zoneinfo  # noqa: PLC0415 - only for times without an offset
 
     try:
-        return zoneinfo.ZoneInfo(zone)
+        return zoneinfo.ZoneInfo(zone_name(zone))
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise SpecError(
             f"unknown time zone {zone!r}: use an IANA name such as Europe/Berlin"

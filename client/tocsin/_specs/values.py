@@ -7,9 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from tocsin._input.files import parse_payload
 from tocsin._specs.errors import SpecError
-from tocsin._specs.files import parse_payload
-from tocsin._specs.times import parse_duration, parse_instant, shown_duration, shown_instant
+from tocsin._specs.relative_times import parse_time
+from tocsin._specs.times import parse_duration, shown_duration, shown_instant
 from tocsin.types import After, AfterCondition
 
 
@@ -87,5 +88,5 @@ def _write_after(after: After) -> str:
 
 AFTER = Text("JOB[:CONDITION]", _parse_after, _write_after)
 DURATION = Text("DURATION", parse_duration, shown_duration)
-INSTANT = Text("TIME", parse_instant, shown_instant)
+INSTANT = Text("TIME", parse_time, shown_instant)
 PAYLOAD = Text("JSON|@FILE", parse_payload)

@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
 
-from tocsin._strict_yaml import Fault, Tree, read, shown
+from tocsin._input.documents import read, with_lines
+from tocsin._input.files import FileError, read_text
+from tocsin._input.tree import Fault, Tree, shown
 from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError
 
@@ -86,18 +88,17 @@ def _from_list(source: str) -> ClusterFile:
 
 def _from_file(path: Path) -> ClusterFile:
     try:
-        text = path.read_text(encoding="utf-8")
-    except OSError as error:
-        fault = Fault("", f"cannot be read ({error.strerror})")
+        text = read_text(path, "a cluster file")
+    except FileError as error:
+        fault = Fault("", f"cannot be read ({error.reason})")
         fix = "pass the path of the cluster.yaml that the nodes use, or API addresses as host:port"
         raise ClusterFileError(str(path), [fault], fix) from error
-    except UnicodeDecodeError as error:
-        fault = Fault("", f"is not UTF-8 at byte {error.start}")
-        raise ClusterFileError(str(path), [fault], "save the file as UTF-8") from error
     tree, faults = read(text)
     cluster_id, api = _pick(tree, faults) if not faults else (None, {})
     if faults:
-        raise ClusterFileError(str(path), faults, "use the same cluster.yaml as the nodes")
+        raise ClusterFileError(
+            str(path), with_lines(text, faults), "use the same cluster.yaml as the nodes"
+        )
     secured = isinstance(tree, dict) and "auth" in tree
     return ClusterFile(cluster_id=cluster_id, api=MappingProxyType(api), secured=secured)
 

@@ -2,26 +2,56 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import click
 
-from tocsin._specs.files import parse_payload, read_bytes, unreadable
-from tocsin.cli._values import ParamType, usage_errors
+from tocsin._input import files
+from tocsin.cli import _output
+from tocsin.cli._values import ParamType
+
+recursive_option = click.option(
+    "-R",
+    "--recursive",
+    is_flag=True,
+    help="In a directory, also read subdirectories and .json files.",
+)
 
 
-@usage_errors()
-def read_text(name: str) -> str:
-    """Reads a UTF-8 file, or stdin for `-`.
-
-    Raises:
-        click.UsageError: it cannot be read, or is no text.
-    """
+@contextmanager
+def file_errors() -> Iterator[None]:
+    """Reports a FileError as a usage error. Also works as a decorator."""
     try:
-        return read_bytes(name).decode()
-    except UnicodeDecodeError as error:
-        raise click.UsageError(f"{name} is not UTF-8 at byte {error.start}") from error
+        yield
+    except files.FileError as error:
+        raise click.UsageError(str(error)) from error
+
+
+@file_errors()
+def read_text(name: str, kind: str = "an input file", limit: int = files.FILE_BYTES_MAX) -> str:
+    """Reads a text file, or stdin for `-`."""
+    return files.read_text(name, kind, limit)
+
+
+@file_errors()
+def list_files(
+    paths: Sequence[str], *, recursive: bool, suffixes: tuple[str, ...] = ()
+) -> files.Listing:
+    """Expands folders, and prints the entries that are left out."""
+    listing = files.list_files(paths, recursive=recursive, suffixes=suffixes)
+    if listing.skipped:
+        warn([f"skipped {', '.join(listing.skipped)}; pass --recursive to read them"])
+    if listing.ignored:
+        _output.note(f"note: skipped, hidden or not YAML or JSON: {', '.join(listing.ignored)}")
+    return listing
+
+
+def warn(warnings: Iterable[object]) -> None:
+    for warning in warnings:
+        _output.note(f"warning: {warning}")
 
 
 class BadInput(click.ClickException):
@@ -35,13 +65,13 @@ class _ReadableFile(ParamType):
 
     name = "file"
 
-    @usage_errors()
+    @file_errors()
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
         try:
             with Path(value).open("rb"):
                 return Path(value)
         except OSError as error:
-            raise unreadable(value, error) from error
+            raise files.FileError(value, str(error.strerror)) from error
 
 
 READABLE_FILE = _ReadableFile()
@@ -50,11 +80,11 @@ READABLE_FILE = _ReadableFile()
 class _Payload(ParamType):
     name = "payload"
 
-    @usage_errors()
+    @file_errors()
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> bytes:
-        return value if isinstance(value, bytes) else parse_payload(value)
+        return value if isinstance(value, bytes) else files.parse_payload(value)
 
 
 PAYLOAD = _Payload()

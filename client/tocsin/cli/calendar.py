@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
 
-from tocsin._specs.calendar_file import read_calendar
 from tocsin._specs.times import shown_instant
-from tocsin.calendar import Calendar, CalendarDates, CalendarPreview, CalendarWindow
+from tocsin.calendar import (
+    Calendar,
+    CalendarApplied,
+    CalendarDates,
+    CalendarPreview,
+    CalendarWindow,
+)
 from tocsin.cli import _complete, _output
-from tocsin.cli._files import BadInput, read_text
+from tocsin.cli._calendar_files import explained, load
+from tocsin.cli._files import recursive_option
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._values import BOUND
-from tocsin.errors import ConfigError
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -44,25 +50,50 @@ def calendar() -> None:
     """
 
 
-_FILE = click.option(
-    "-f",
-    "--file",
-    required=True,
-    metavar="FILE",
-    help="YAML file with the calendar; - reads stdin.",
+_ZONE = click.option(
+    "--tz",
+    default="",
+    metavar="ZONE",
+    help="Time zone of the calendar.  [default: the file's, or UTC]",
 )
 
 
 @calendar.command(short_help="Create or update a calendar.")
-@_FILE
+@click.option(
+    "-f",
+    "--file",
+    "paths",
+    multiple=True,
+    required=True,
+    metavar="FILE",
+    help="YAML, JSON or iCalendar (.ics) file, or a directory; - reads stdin.  [repeatable]",
+)
+@recursive_option
+@click.option(
+    "--name",
+    default="",
+    metavar="NAME",
+    help="Name of the calendar.  [default: the name key, or the name of the .ics file]",
+)
+@_ZONE
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @click.option(
     "--wait", is_flag=True, help="Wait until all jobs that use the calendar are replanned."
 )
 @global_options
 @pass_settings
-def apply(settings: Settings, /, *, file: str, dry_run: bool, wait: bool) -> None:
-    """Create or update a calendar from a file.
+def apply(
+    settings: Settings,
+    /,
+    *,
+    paths: Sequence[str],
+    recursive: bool,
+    name: str,
+    tz: str,
+    dry_run: bool,
+    wait: bool,
+) -> None:
+    """Create or update calendars from files. An .ics file excludes its all-day events.
 
     Jobs that use the calendar are replanned. Occurrences that were due before the change follow the
     old calendar. Later ones follow the new calendar, even while replanning is in progress.
@@ -81,36 +112,46 @@ def apply(settings: Settings, /, *, file: str, dry_run: bool, wait: bool) -> Non
     Examples:
       tocsin calendar apply -f holidays.yaml --dry-run
       tocsin calendar apply -f holidays.yaml --wait
+      tocsin calendar apply -f holidays.ics --name billing/holidays --tz Europe/Berlin
     """
-    wanted = _read(file)
+    documents = load(paths, zone=tz, name=name, recursive=recursive)
+    results: list[CalendarApplied] = []
     with settings.client() as client:
-        applied = client.apply_calendar(wanted, validate_only=dry_run)
-        stored = applied.calendar
-        if wait and not dry_run:
-            stored = _wait(client, stored)
+        for document in documents if len(documents) > 1 and not dry_run else ():
+            with explained(document):
+                client.apply_calendar(document.calendar, validate_only=True)
+        for document in documents:
+            with explained(document):
+                applied = client.apply_calendar(document.calendar, validate_only=dry_run)
+            # The cluster rejects a change while the previous one is in progress.
+            if not dry_run and (wait or document is not documents[-1]):
+                applied = replace(applied, calendar=_wait(client, applied.calendar))
+            results.append(applied)
+    if len(results) == 1:
+        _output.show_object(
+            settings,
+            lambda: as_json(applied.calendar),
+            name=applied.calendar.name,
+            text=lambda: click.echo(_output.safe(_outcome(applied, dry_run))),
+        )
+        return
+    _output.show_list(
+        settings,
+        results,
+        [Column("RESULT", lambda one: _outcome(one, dry_run))],
+        to_json=lambda one: as_json(one.calendar),
+        name=lambda one: one.calendar.name,
+        empty="no calendars",
+    )
+
+
+def _outcome(applied: CalendarApplied, dry_run: bool) -> str:
+    stored = applied.calendar
     verb = "create" if applied.created else "update" if applied.changed else ""
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
     reached = f"; {_shown_change(stored)}" if applied.changed and stored.change else ""
-    _output.show_object(
-        settings,
-        lambda: as_json(stored),
-        name=stored.name,
-        text=lambda: click.echo(_output.safe(sentence + reached)),
-    )
-
-
-def _read(file: str) -> Calendar:
-    """Reads the calendar in a file.
-
-    Raises:
-        click.UsageError: the file cannot be read.
-        BadInput: with everything that is wrong in it.
-    """
-    try:
-        return read_calendar(read_text(file), "stdin" if file == "-" else file)
-    except ConfigError as error:
-        raise BadInput(str(error)) from error
+    return sentence + reached
 
 
 def _wait(client: Client, stored: Calendar) -> Calendar:
@@ -192,6 +233,7 @@ def delete(settings: Settings, /, *, names: Sequence[str]) -> None:
 @click.option(
     "-f", "--file", metavar="FILE", help="Preview the calendar in this file; - reads stdin."
 )
+@_ZONE
 @click.option(
     "--after",
     type=BOUND,
@@ -214,6 +256,7 @@ def preview(
     *,
     name: str | None,
     file: str | None,
+    tz: str,
     after: datetime | None,
     count: int,
 ) -> None:
@@ -228,9 +271,17 @@ def preview(
     """
     if bool(name) == bool(file):
         raise click.UsageError("give either a calendar name or --file")
+    if tz and not file:
+        raise click.UsageError("--tz needs --file")
+    documents = load([file], zone=tz) if file else []
+    if len(documents) > 1:
+        raise click.UsageError(f"{file} has {len(documents)} calendars; preview needs one")
     with settings.client() as client:
-        what = name or _read(file or "")
-        found = client.preview_calendar(what, after=after, count=count)
+        if name:
+            found = client.preview_calendar(name, after=after, count=count)
+        else:
+            with explained(documents[0]):
+                found = client.preview_calendar(documents[0].calendar, after=after, count=count)
     _output.show_object(
         settings, lambda: as_json(found), name=name or "", text=lambda: _print_preview(found)
     )

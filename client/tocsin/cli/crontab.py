@@ -6,22 +6,27 @@ change, prints the plan, and applies it.
 
 from __future__ import annotations
 
+import functools
 import getpass
+import os
 import re
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from tocsin._specs.times import known_zone
+from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
-from tocsin.cli._files import read_text
+from tocsin.cli._files import BadInput, file_errors
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli._values import usage_errors
+from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
+from tocsin.crontab._machine import is_command, is_user
+from tocsin.crontab._plan import NotACrontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.schedule import Cron
 from tocsin.types import Applied, Job
@@ -32,6 +37,10 @@ if TYPE_CHECKING:
 
 # Marks a job with the crontab it came from, so that a later import can tell what has gone from it.
 LABEL = "crontab"
+FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed from its folder.
+
+# Debian's cron reads only these names in /etc/cron.d, which leaves out backups and *.dpkg-old.
+_CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+")
 
 EXIT_REFUSED = 4
 
@@ -80,6 +89,17 @@ class _Step:
     help="User that the shell workers run as. With --system, other users' entries are "
     "refused.  [default: the current user]",
 )
+@click.option(
+    "--all-users",
+    is_flag=True,
+    help="Import every user's entries, each to run as its user. Implies --system.",
+)
+@click.option(
+    "--lease",
+    type=DURATION,
+    metavar="DURATION",
+    help="How long a command survives a cluster outage.  [default: 30s]",
+)
 @click.option("--namespace", default="default", show_default=True, help="Namespace for the jobs.")
 @click.option(
     "--queue",
@@ -99,19 +119,40 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     are imported. Importing the same file again changes nothing. Exits with 0 even if entries were
     refused, or with 4 under --strict.
 
+    A directory such as /etc/cron.d is read as system crontabs, with --all-users unless you pass
+    --user.
+
     \b
     Examples:
       tocsin crontab import mycrontab --dry-run
       tocsin crontab import /etc/crontab --system --user root
+      tocsin crontab import /etc/cron.d --dry-run
       crontab -l | tocsin crontab import - --prefix ann --tz Europe/Berlin
     """
     if options["offline"] and not options["dry_run"]:
         raise click.UsageError("--offline needs --dry-run")
-    plans = [_plan(file, options) for file in files]
-    steps = [_step(plan, entry, options) for plan in plans for entry in plan.entries]
+    if options["all_users"] and options["user"]:
+        raise click.UsageError("--all-users and --user cannot be used together")
+    plans: list[Plan] = []
+    steps: list[_Step] = []
+    scopes: list[tuple[str, str]] = []
+    for name in files:
+        folder = _folder_label(name, options)
+        try:
+            found = _plans(name, options, is_folder=bool(folder))
+        except NotACrontab as error:
+            raise BadInput(str(error)) from error
+        if options["prune"]:
+            _check_prune(name, found)
+        plans += found
+        steps += [_step(plan, entry, folder, options) for plan in found for entry in plan.entries]
+        scopes += [
+            (LABEL, _label(plan.source_name, options))
+            for plan in found
+            if plan.entries or not folder
+        ]
+        scopes += folder.items()
     _check_names(steps)
-    if options["prune"]:
-        _check_prune(plans)
     if options["offline"]:
         _finish(settings, plans, steps, [], options, done=False)
         return
@@ -119,7 +160,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         try:
             for step in steps:
                 _ask(client, step)
-            gone = _gone(client, plans, steps, options)
+            gone = _gone(client, scopes, steps, options)
         except (ApiError, ConfigError):
             # The lines have been read, which is worth showing even so; the failure follows.
             _print_plan(settings, plans, steps)
@@ -137,28 +178,52 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
 
 
 @usage_errors()
-def _plan(file: str, options: dict[str, Any]) -> Plan:
+@file_errors()
+def _plans(name: str, options: dict[str, Any], *, is_folder: bool) -> list[Plan]:
     if options["tz"] is not None:
         known_zone(options["tz"])
-    text = read_text(file)
-    return parse_crontab(
-        text,
-        system=options["system"],
-        default_zone=options["tz"] or machine_zone(),
-        worker_user=options["user"] or getpass.getuser(),
-        source_name="stdin" if file == "-" else file,
-        job_prefix=options["prefix"],
-    )
+    all_users = options["all_users"] or (is_folder and not options["user"])
+    return [
+        parse_crontab(
+            read_text(file, "a crontab", keep_invalid=True),
+            system=options["system"] or all_users or is_folder,
+            default_zone=zone_name(options["tz"]) if options["tz"] else machine_zone(),
+            worker_user=options["user"] or getpass.getuser(),
+            source_name=source_name(file),
+            job_prefix=options["prefix"],
+            all_users=all_users,
+            is_command=functools.cache(is_command),
+        )
+        for file in (_crontabs_in(Path(name)) if is_folder else [name])
+    ]
 
 
-def _check_prune(plans: Sequence[Plan]) -> None:
+def _crontabs_in(folder: Path) -> list[str]:
+    if re.search(r"/cron\.(hourly|daily|weekly|monthly|yearly)$", os.path.abspath(folder)):
+        raise click.UsageError(f"{folder} holds scripts: import /etc/crontab, which runs them")
+    if "/spool/cron" in os.path.abspath(folder):
+        raise click.UsageError(f"the files in {folder} have no user field: import each by name")
+    files = []
+    for path in folder_entries(folder):
+        if not path.is_file():
+            _output.note(f"{path}: skipped: not a regular file")
+        elif not _CRON_D_NAME.fullmatch(path.name):
+            _output.note(f"{path}: skipped: Debian's cron ignores this name; name it to import it")
+        else:
+            files.append(str(path))
+    if not files:
+        raise click.UsageError(f"there is no crontab in {folder}")
+    return files
+
+
+def _check_prune(name: str, plans: Sequence[Plan]) -> None:
     """A file that could not be read whole says nothing about which of its lines are gone."""
+    if not any(plan.entries for plan in plans):
+        raise click.UsageError(
+            f"{source_name(name)} has no line to import, and --prune would delete every job "
+            "imported from it: if you intend that, delete them by name"
+        )
     for plan in plans:
-        if not plan.entries:
-            raise click.UsageError(
-                f"{plan.source_name} has no line to import, and --prune would delete every job "
-                "imported from it: if you intend that, delete them by name"
-            )
         if plan.refused:
             raise click.UsageError(
                 f"{plan.source_name} has refused lines, and --prune would delete the jobs "
@@ -166,20 +231,29 @@ def _check_prune(plans: Sequence[Plan]) -> None:
             )
 
 
-def _step(plan: Plan, entry: Entry, options: dict[str, Any]) -> _Step:
+def _step(plan: Plan, entry: Entry, labels: dict[str, str], options: dict[str, Any]) -> _Step:
+    entry = replace(entry, time_zone=zone_name(entry.time_zone))
     job = Job(
         name=f"{options['namespace']}/{entry.job_name}",
         handler=HANDLER,
         schedules=(Cron(entry.schedule, time_zone=entry.time_zone),),
         payload=entry.payload().to_json_bytes(),
         queue=options["queue"],
-        labels={LABEL: _label(plan, options)},
+        labels={LABEL: _label(plan.source_name, options), **labels},
+        lease_duration=options["lease"],
     )
     return _Step(plan.source_name, entry, job)
 
 
-def _label(plan: Plan, options: dict[str, Any]) -> str:
-    text = options["prefix"] or Path(plan.source_name).name
+def _folder_label(name: str, options: dict[str, Any]) -> dict[str, str]:
+    """The label for the jobs of a folder; empty for a file."""
+    if name == "-" or not os.path.isdir(name):
+        return {}
+    return {FOLDER_LABEL: _label(os.path.abspath(name), options)}
+
+
+def _label(source: str, options: dict[str, Any]) -> str:
+    text = options["prefix"] or Path(source).name
     return re.sub(r"[^A-Za-z0-9._-]+", "-", text)[:63]
 
 
@@ -207,17 +281,19 @@ def _action(applied: Applied) -> str:
 
 
 def _gone(
-    client: Client, plans: Sequence[Plan], steps: Sequence[_Step], options: dict[str, Any]
+    client: Client,
+    scopes: Sequence[tuple[str, str]],
+    steps: Sequence[_Step],
+    options: dict[str, Any],
 ) -> list[str]:
     """Jobs that an earlier import made of lines which are no longer there, and which still fire."""
     planned = {step.job.name for step in steps}
-    labels = dict.fromkeys(_label(plan, options) for plan in plans)
-    return [
+    stored = dict.fromkeys(
         job.name
-        for label in labels
-        for job in client.list_jobs(options["namespace"], f"label.{LABEL}={label}")
-        if job.name not in planned
-    ]
+        for key, value in dict.fromkeys(scopes)
+        for job in client.list_jobs(options["namespace"], f"label.{key}={value}")
+    )
+    return [name for name in stored if name not in planned]
 
 
 def _refusals(plans: Sequence[Plan], steps: Sequence[_Step]) -> int:
@@ -252,12 +328,24 @@ def _finish(
             f"warning: no longer in the file but still a job: {' '.join(gone)}; --prune deletes"
             " such jobs"
         )
-    if any(step.action == "create" for step in steps):
+    if any(step.action in ("create", "unknown") for step in steps):
         for difference in DIFFERENCES_FROM_CRON:
             _output.note(f"note: {difference}")
+    _note_users(sorted({step.entry.run_as for step in steps if step.entry.run_as}))
     if refused and options["strict"]:
         _output.note("error: lines were refused, so nothing was imported (--strict)")
         click.get_current_context().exit(EXIT_REFUSED)
+
+
+def _note_users(users: Sequence[str]) -> None:
+    if users:
+        allowed = " ".join(f"--allow-user {user}" for user in users)
+        _output.note(f"note: start the workers as root with `tocsin worker shell {allowed}`")
+    if missing := [user for user in users if not is_user(user)]:
+        _output.note(
+            f"warning: this machine has no user {', '.join(missing)}; check that the workers' "
+            "hosts do, and that each line has a user field"
+        )
 
 
 def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step]) -> None:
@@ -327,6 +415,7 @@ def _plan_json(
                 "schedule": step.entry.schedule,
                 "timeZone": step.entry.time_zone,
                 "command": step.entry.command,
+                **({"user": step.entry.run_as} if step.entry.run_as else {}),
                 "action": step.action,
                 "why": step.why,
                 "notes": list(step.entry.notes),

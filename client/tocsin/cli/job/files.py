@@ -6,16 +6,18 @@ What a file may say is in `_specs.job_documents`; what a definition means, the c
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._input.files import source_name
+from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import (
+    FILE_BYTES_MAX,
     BadDocuments,
     Document,
     Documents,
@@ -26,12 +28,19 @@ from tocsin._specs.job_documents import (
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import document_of, dumped, payload_words, words_of
 from tocsin._specs.times import show_local, shown_duration, shown_instant
-from tocsin._strict_yaml import Fault
 from tocsin.cli import _complete, _output
-from tocsin.cli._files import BadInput, read_text
+from tocsin.cli._files import BadInput, list_files, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
-from tocsin.cli._options import Settings, cluster_options, global_options, pass_settings
+from tocsin.cli._options import (
+    Settings,
+    cluster_options,
+    global_options,
+    labels_callback,
+    pass_settings,
+)
+from tocsin.cli._progress import Progress
+from tocsin.cli.job import _prune
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
@@ -43,6 +52,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 CHANGES_FOUND = 9  # exit code of `job diff`
 CALLS_MAX = 16  # documents that the cluster judges at a time
+CHUNK = 5_000  # jobs in flight, which bounds memory
 PAST_SHOWN = 5  # names
 TIMES = 5  # next times that are compared
 NEVER = datetime.max.replace(tzinfo=UTC)
@@ -60,21 +70,52 @@ def files_option(function: Function) -> Function:
         required=True,
         type=click.Path(allow_dash=True),
         metavar="FILE",
-        help="YAML file with one job per document, or a directory of such files; - reads stdin.  "
+        help="YAML or JSON file with jobs, or a directory of YAML files; - reads stdin.  "
         "[repeatable]",
-    )(function)
+    )(recursive_option(function))
 
 
 @click.command(short_help="Create or update jobs from files.")
 @files_option
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
+@click.option(
+    "--prune",
+    is_flag=True,
+    help="Delete jobs that are not in the files. Needs --namespace or --label.",
+)
+@click.option(
+    "--namespace",
+    default="",
+    metavar="NAME",
+    shell_complete=_complete.namespaces,
+    help="Prune only in this namespace.",
+)
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    callback=labels_callback,
+    metavar="KEY=VALUE",
+    help="Prune only jobs with this label.  [repeatable]",
+)
+@click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
 @click.pass_context
 def apply(
-    ctx: click.Context, settings: Settings, /, *, paths: Sequence[str], dry_run: bool
+    ctx: click.Context,
+    settings: Settings,
+    /,
+    *,
+    paths: Sequence[str],
+    recursive: bool,
+    dry_run: bool,
+    prune: bool,
+    namespace: str,
+    labels: Mapping[str, str],
+    yes: bool,
 ) -> None:
-    """Create or update jobs from YAML files. Other jobs are not changed.
+    """Create or update jobs from YAML or JSON files. Only --prune affects other jobs.
 
     Each document defines one job. Its keys are the options of `tocsin job create`, with _ for -,
     and it can list several schedules. Omitted keys return to their defaults. All documents are
@@ -85,17 +126,33 @@ def apply(
     Examples:
       tocsin job apply -f jobs.yaml
       tocsin job apply -f jobs/ --dry-run
+      tocsin job apply -f jobs/ --prune --namespace billing
       printf 'job: hello\\nevery: 5s\\ncommand: echo hi\\n' | tocsin job apply -f -
     """
-    read = read_what_is_good(_texts(paths))
-    documents = read.good
-    if read.faults:
-        raise BadInput(BadDocuments([*read.faults, *_faults_told(settings, read)]).format_message())
+    namespace = namespace.removesuffix("/")
+    if prune and not (namespace or labels):
+        raise click.UsageError("--prune needs --namespace or --label")
+    if (namespace or labels) and not prune:
+        raise click.UsageError("--namespace and --label need --prune")
+    listing = list_files(paths, recursive=recursive)
+    if prune and listing.skipped:
+        raise click.UsageError(
+            "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
+        )
+    documents = _read(settings, listing.files).good
+    pruned: list[JobResult] = []
     with settings.client() as client:
         results = _tried(client, documents)
-        tried_only = dry_run or not all(result.ok for result in results)
+        valid = all(result.ok for result in results)
+        obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
+        tried_only = dry_run or not valid
         if not tried_only:
+            if obsolete:
+                _prune.confirm(obsolete, results, yes=yes)
             results = _stored_all(client, documents)
+        if all(result.ok for result in results):
+            pruned = _prune.delete(client, obsolete, dry_run=dry_run)
+    deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
         for document, result in zip(documents, results, strict=True)
@@ -103,10 +160,10 @@ def apply(
     ]
     _output.show_list(
         settings,
-        results if dry_run or not tried_only else [result for _, result in refused],
+        results + pruned if dry_run or not tried_only else [result for _, result in refused],
         [
             _output.Column("JOB", lambda result: result.name),
-            _output.Column("RESULT", lambda result: _shown_result(result, dry_run)),
+            _output.Column("RESULT", lambda result: _shown_result(result, dry_run, deleted)),
         ],
         to_json=lambda result: {
             "name": result.name,
@@ -114,19 +171,20 @@ def apply(
             "changed": result.changed,
             "reason": result.reason,
             "message": result.message,
+            **({"deleted": result.name in deleted} if prune else {}),
         },
         name=lambda result: result.name,
         empty="no jobs",
     )
     for document, result in refused:
-        _output.note(f"error: {document.where}: {result.message}")
+        _output.note(f"error: {document.where}: {document.explain(result.message)}")
     if dry_run or not tried_only:
         _note_past(
             document for document, result in zip(documents, results, strict=True) if result.created
         )
     if refused and tried_only and not dry_run:
         _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
-    if refused:
+    if refused or len(deleted) < len(pruned):
         ctx.exit(1)
 
 
@@ -135,7 +193,9 @@ def apply(
 @global_options
 @pass_settings
 @click.pass_context
-def diff(ctx: click.Context, settings: Settings, /, *, paths: Sequence[str]) -> None:
+def diff(
+    ctx: click.Context, settings: Settings, /, *, paths: Sequence[str], recursive: bool
+) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
 
     Exits with 0 if there are no changes and 9 if there are. The cluster validates the files, so an
@@ -146,9 +206,7 @@ def diff(ctx: click.Context, settings: Settings, /, *, paths: Sequence[str]) -> 
       tocsin job diff -f jobs.yaml
       tocsin job diff -f jobs/ || tocsin job apply -f jobs/
     """
-    read = read_what_is_good(_texts(paths))
-    if read.faults:
-        raise BadInput(BadDocuments([*read.faults, *_faults_told(settings, read)]).format_message())
+    read = _read(settings, list_files(paths, recursive=recursive).files)
     with settings.client() as client:
         changes = _changes(client, read.good)
     if settings.output in ("json", "yaml"):
@@ -295,7 +353,7 @@ def _changes(client: Client, documents: Sequence[Document]) -> list[_Change]:
     Raises:
         BadInput: the cluster refuses some of them; with all that it refuses.
     """
-    tried = _validated_all(client, documents)
+    tried = list(_validated_all(client, documents))
     if faults := _refusals(documents, tried):
         raise BadInput(BadDocuments(faults).format_message())
     return [
@@ -341,9 +399,9 @@ def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None
     return changed
 
 
-def _refusals(documents: Sequence[Document], answers: Sequence[Applied | ApiError]) -> list[Fault]:
+def _refusals(documents: Sequence[Document], answers: Iterable[Applied | ApiError]) -> list[Fault]:
     return [
-        Fault(document.where, str(answer))
+        Fault(document.where, document.explain(str(answer)))
         for document, answer in zip(documents, answers, strict=True)
         if isinstance(answer, ApiError)
     ]
@@ -363,7 +421,7 @@ def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
 
 def _validated_all(
     client: Client, documents: Sequence[Document], names: Set[str] = frozenset()
-) -> list[Applied | ApiError]:
+) -> Iterator[Applied | ApiError]:
     """What applying each document would do, or why the cluster refuses it. Stores nothing.
 
     Args:
@@ -377,8 +435,16 @@ def _validated_all(
         except (FailedPrecondition, InvalidArgument, NotFound) as error:
             return error
 
+    progress = Progress("validated", len(documents))
     with ThreadPoolExecutor(CALLS_MAX) as threads:
-        return list(threads.map(answer, documents))
+        for chunk in _chunks(documents):
+            for found in threads.map(answer, chunk):
+                progress.advance()
+                yield found
+
+
+def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
+    return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
 
 
 def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
@@ -448,10 +514,13 @@ def _tried(client: Client, documents: Sequence[Document]) -> list[JobResult]:
 def _stored_all(client: Client, documents: Sequence[Document]) -> list[JobResult]:
     """What became of each job; none is sent before those that it comes after are stored."""
     results: dict[str, JobResult] = {}
+    progress = Progress("stored", len(documents))
     for layer in layers(documents):
-        answers = client.apply_jobs(document.job for document in layer)
-        for document, result in zip(layer, answers, strict=True):
-            results[document.name] = replace(result, name=document.name)
+        for chunk in _chunks(layer):
+            answers = client.apply_jobs(document.job for document in chunk)
+            for document, result in zip(chunk, answers, strict=True):
+                results[document.name] = replace(result, name=document.name)
+            progress.advance(len(chunk))
     return [results[document.name] for document in documents]
 
 
@@ -479,29 +548,27 @@ def _note_past(new: Iterable[Document]) -> None:
         _output.note(f"new jobs scheduled in the past run immediately: {shown}")
 
 
-def _shown_result(result: JobResult, dry_run: bool) -> str:
+def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
     if not result.ok:
         return f"refused: {result.reason}"
     verb = "create" if result.created else "update" if result.changed else ""
+    if result.name in deleted:
+        verb = "delete"
     if not verb:
         return "no change"
     return f"would {verb}" if dry_run else f"{verb}d"
 
 
-def _texts(paths: Sequence[str]) -> dict[str, str]:
-    """The files that were named, in order, by name; folders as their files."""
-    texts: dict[str, str] = {}
-    for name in paths:
-        if name == "-":
-            texts["stdin"] = read_text(name)
-            continue
-        path = Path(name)
-        files = sorted([*path.glob("*.yaml"), *path.glob("*.yml")]) if path.is_dir() else [path]
-        if not files:
-            raise click.UsageError(f"there is no .yaml file in {name}")
-        for file in files:
-            texts[str(file)] = read_text(str(file))
-    return texts
+def _read(settings: Settings, files: Sequence[str]) -> Documents:
+    """Reads job files and prints their warnings. Raises BadInput with all their errors."""
+    texts = {source_name(name): read_text(name, "a job file", FILE_BYTES_MAX) for name in files}
+    read = read_what_is_good(texts, Progress("read").advance)
+    warn(read.warnings)
+    if read.faults:
+        # Validating many jobs would delay errors that are already known.
+        more = _faults_told(settings, read) if 0 < len(read.good) <= CHUNK else []
+        raise BadInput(BadDocuments([*read.faults, *more]).format_message())
+    return read
 
 
 def _plain(value: Any) -> Any:

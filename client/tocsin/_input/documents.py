@@ -1,0 +1,288 @@
+"""Parses YAML and JSON without guessing types, within limits on size and nesting.
+
+Plain YAML turns `22:22` into 1342 and `no` into false, and silently keeps the second of two equal
+keys. Here a scalar stays text until the reader that knows its unit parses it, and repeated keys and
+tags are errors. Limits are checked while parsing, and an alias counts at its expanded size.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+
+from tocsin._input.json_events import json_events
+from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join
+
+TEXT_CHARS_MAX = 1024 * 1024  # of a file with one document
+DEPTH_MAX = 100
+VALUES_MAX = 250_000  # in one definition; more than fit in the largest payload
+ALIASED_VALUES_MAX = 4_000_000  # in one file
+CHARS_PER_VALUE = 32  # Long text counts as several values.
+
+_QUOTE = "if this is text, put the whole value in quotes"
+_TAGS = frozenset({None, *(f"tag:yaml.org,2002:{name}" for name in ("str", "seq", "map"))})
+_SURROGATE = re.compile("[\ud800-\udfff]")
+_INVALID_BYTE = "\U0010fffd"  # A private-use character that YAML parsers accept in a comment.
+
+
+@dataclass(frozen=True, slots=True)
+class Parsed:
+    """One definition. If there are faults, the node holds what could be read."""
+
+    node: Node
+    faults: list[Fault]
+    warnings: list[Fault]
+
+    def errors(self) -> str:
+        """The faults as one message, with their lines."""
+        return "; ".join(str(self.node.locate(fault)) for fault in self.faults[:FAULTS_MAX])
+
+
+class DocumentError(ValueError):
+    """A syntax error or an exceeded limit. The rest of the file is not read."""
+
+    def __init__(self, message: str, line: int) -> None:
+        self.fault = Fault("", message, line)
+        super().__init__(str(self.fault))
+
+
+def read(text: str) -> tuple[Tree, list[Fault]]:
+    """Reads a file with one document. Returns what could be read, and every fault."""
+    found = read_document(text)
+    return found.node.tree(), found.faults
+
+
+def with_lines(text: str, faults: Iterable[Fault]) -> list[Fault]:
+    """Adds line numbers to faults that were found in the result of `read(text)`."""
+    root = read_document(text).node
+    return [
+        Fault(fault.path, fault.message, fault.line or (0 if node is root else node.line))
+        for fault in faults
+        for _, node in [root.find(fault.path)]
+    ]
+
+
+def read_document(text: str) -> Parsed:
+    """Like `read`, with positions."""
+    nothing = Node("", 0, plain=True)
+    try:
+        if len(text) > TEXT_CHARS_MAX:
+            raise DocumentError(f"got {len(text)} characters, expected at most {TEXT_CHARS_MAX}", 0)
+        found = list(itertools.islice(definitions(text, split_lists=False), 2))
+        if len(found) > 1:
+            raise DocumentError("got a second document, expected one", found[1].node.line)
+    except DocumentError as error:
+        return Parsed(nothing, [error.fault], [])
+    return found[0] if found else Parsed(nothing, [], [])
+
+
+def definitions(text: str, *, split_lists: bool = True) -> Iterator[Parsed]:
+    """Yields each non-empty document, or each item of a document that is a list.
+
+    Raises:
+        DocumentError: after the definitions that precede the error.
+    """
+    text, invalid = _SURROGATE.subn(_INVALID_BYTE, text.removeprefix("\ufeff"))
+    count = 0
+    failure: Exception | None = None
+    for events in _parsers(text):
+        try:
+            composed = _Composer(events, invalid_bytes=invalid > 0).definitions(split_lists)
+            for parsed in itertools.islice(composed, count, None):
+                count += 1
+                yield parsed
+            return
+        except DocumentError:
+            raise
+        except (yaml.YAMLError, ValueError, OverflowError) as error:
+            # A JSON error past the first key is more precise than the YAML parser's.
+            if not (isinstance(failure, json.JSONDecodeError) and '":' in text[: failure.pos]):
+                failure = error
+    raise _syntax_error(text, failure)
+
+
+def _parsers(text: str) -> Iterator[Iterator[Any]]:
+    """The parsers to try. libyaml is much faster, but rejects a few forms that PyYAML accepts."""
+    if re.match(r"\s*[\[{]", text):
+        yield json_events(text)
+    if yaml.__with_libyaml__:
+        yield yaml.parse(text, yaml.CBaseLoader)
+    if not yaml.__with_libyaml__ or len(text) <= TEXT_CHARS_MAX:
+        yield yaml.parse(text, yaml.BaseLoader)
+
+
+def _syntax_error(text: str, error: Exception | None) -> DocumentError:
+    if isinstance(error, json.JSONDecodeError):
+        return DocumentError(f"invalid JSON: {error.msg}, column {error.colno}", error.lineno)
+    if isinstance(error, yaml.reader.ReaderError):
+        line = text.count("\n", 0, text.find(chr(error.character))) + 1
+        return DocumentError(f"invalid YAML: remove the character U+{error.character:04X}", line)
+    if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
+        return DocumentError(f"invalid YAML: {error}", 0)
+    if space := re.search(r"(?m)(?:^ *-?|:)\xa0", text[: error.problem_mark.index + 2]):
+        line = text.count("\n", 0, space.start()) + 1
+        return DocumentError("invalid YAML: replace the non-breaking space with a space", line)
+    scanning = isinstance(error, yaml.scanner.ScannerError)
+    mark = (error.context_mark if scanning else None) or error.problem_mark
+    before = text[text.rfind("\n", 0, mark.index) + 1 : mark.index][-200:]
+    if text.startswith("\t", mark.index) or "\t" in before:
+        fix = "use spaces instead of tabs"
+    elif key := re.match(r"[ -]*([\w-]+): ", before):
+        fix = f"put the text of {key[1]} in single quotes"
+        if "[" in before or "{" in before:
+            fix = f"check the brackets, or {fix}"
+    else:
+        fix = f"check the indentation, brackets and the space after each colon; {_QUOTE}"
+    return DocumentError(f"invalid YAML: {error.problem}; {fix}", mark.line + 1)
+
+
+class _Composer:
+    """Builds nodes from parser events."""
+
+    def __init__(self, events: Iterator[Any], *, invalid_bytes: bool) -> None:
+        self._events = events
+        self._invalid_bytes = invalid_bytes
+        self._anchors: dict[str, tuple[Node, int, int]] = {}  # node, values, levels
+        self._aliased = 0
+        self._values = 0
+        self._deepest = 0
+        self._path: list[str | int] = []
+        self._faults: list[Fault] = []
+        self._warnings: list[Fault] = []
+
+    def definitions(self, split_lists: bool) -> Iterator[Parsed]:
+        for event in self._events:
+            if not isinstance(event, yaml.DocumentStartEvent):
+                continue
+            self._anchors.clear()
+            first = next(self._events)
+            is_list = isinstance(first, yaml.SequenceStartEvent) and first.tag in _TAGS
+            for start in self._children() if split_lists and is_list else [first]:
+                self._values, self._faults, self._warnings = 0, [], []
+                node = self._node(start)
+                if self._faults or not (node.plain and node.tree() is None):
+                    yield Parsed(node, self._faults, self._warnings)
+
+    def _children(self) -> Iterator[Any]:
+        for event in self._events:
+            if isinstance(event, yaml.CollectionEndEvent):
+                return
+            yield event
+
+    def _node(self, event: Any) -> Node:
+        line = event.start_mark.line + 1
+        if isinstance(event, yaml.AliasEvent):
+            return self._alias(str(event.anchor), line)
+        values_before, deepest_before = self._values, self._deepest
+        self._deepest = 0
+        if isinstance(event, yaml.ScalarEvent):
+            self._count(1 + len(event.value) // CHARS_PER_VALUE, 0, line)
+            node = Node(self._text(event.value, line), line, plain=not event.style)
+        else:
+            self._count(1, 1, line)
+            if isinstance(event, yaml.MappingStartEvent):
+                node = self._mapping(line)
+            else:
+                node = Node([self._child(*item) for item in enumerate(self._children())], line)
+        if event.tag == "!":
+            self._warnings.append(Fault(self._where(), f"YAML drops the leading !; {_QUOTE}", line))
+        elif event.tag not in _TAGS:
+            self._fault(f"got the tag {event.tag}, expected no tag; {_QUOTE}", line)
+            node = Node("", line, plain=True)
+        if event.anchor is not None:
+            levels = self._deepest - len(self._path)
+            self._anchors[event.anchor] = (node, self._values - values_before, levels)
+            self._count_aliased(self._values - values_before, line)  # It stays in memory.
+        self._deepest = max(self._deepest, deepest_before)
+        return node
+
+    def _child(self, step: str | int, event: Any) -> Node:
+        self._path.append(step)
+        node = self._node(event)
+        self._path.pop()
+        return node
+
+    def _mapping(self, line: int) -> Node:
+        own: dict[str, Node] = {}
+        merged: dict[str, Node] = {}
+        has_template = False
+        for event in self._children():
+            key = self._child("", event)
+            name = key.value if isinstance(key.value, str) else ""
+            start = next(self._events)
+            value = self._child(name, start)
+            value.line = key.line
+            if not isinstance(key.value, str):
+                self._fault(f"got a key that is not text; {_QUOTE}", key.line)
+            elif name == "<<" and key.plain and (sources := _merge_sources(value)):
+                if merged:
+                    self._fault("got << twice, expected one such as <<: [*a, *b]", key.line)
+                for source in reversed(sources):
+                    merged.update(source)
+            elif not self._path and name.startswith("x-") and start.anchor is not None:
+                has_template = True
+            elif name in own:
+                message = f"got the key again after line {own[name].line}, expected it once"
+                self._fault(message, key.line, name)
+            else:
+                own[name] = value
+        if has_template and not own and not merged:
+            return Node("", line, plain=True)
+        return Node(merged | own, line)
+
+    def _alias(self, name: str, line: int) -> Node:
+        if name not in self._anchors:
+            raise DocumentError(
+                f"got *{name}, expected an anchor &{name} earlier in this document; {_QUOTE}", line
+            )
+        node, values, levels = self._anchors[name]
+        self._count(values, levels, line)
+        self._count_aliased(values, line)
+        return Node(node.value, line, node.plain)
+
+    def _text(self, text: str, line: int) -> str:
+        if text.isascii():
+            return text
+        if self._invalid_bytes and _INVALID_BYTE in text:
+            raise DocumentError("got bytes that are not UTF-8; save the file as UTF-8", line)
+        try:
+            return text.encode("utf-16", "surrogatepass").decode("utf-16")  # joins escaped pairs
+        except UnicodeDecodeError:
+            raise DocumentError("got half of a \\u surrogate pair, expected both", line) from None
+
+    def _count(self, values: int, levels: int, line: int) -> None:
+        self._values += values
+        self._deepest = max(self._deepest, len(self._path) + levels)
+        if self._deepest > DEPTH_MAX:
+            raise DocumentError(f"nested too deeply; the limit is {DEPTH_MAX} levels", line)
+        if self._values > VALUES_MAX:
+            raise DocumentError(f"definition too large; the limit is {VALUES_MAX:,} values", line)
+
+    def _count_aliased(self, values: int, line: int) -> None:
+        self._aliased += values
+        if self._aliased > ALIASED_VALUES_MAX:
+            limit = f"{ALIASED_VALUES_MAX:,} values per file"
+            raise DocumentError(f"aliases expand too far; the limit is {limit}", line)
+
+    def _fault(self, message: str, line: int, key: str = "") -> None:
+        if len(self._faults) <= FAULTS_MAX:
+            self._faults.append(Fault(self._where(key), message, line))
+
+    def _where(self, key: str = "") -> str:
+        path = ""
+        for step in (*self._path, key):
+            path = path if step == "" else join(path, step)
+        return path
+
+
+def _merge_sources(node: Node) -> list[dict[str, Node]]:
+    """The mappings that a `<<` key merges; empty if its value is anything else."""
+    items = node.value if isinstance(node.value, list) else [node]
+    mappings = [item.value for item in items if isinstance(item.value, dict)]
+    return mappings if len(mappings) == len(items) else []

@@ -1,0 +1,156 @@
+"""Reads the files and folders that users name, within a size limit."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+MIB = 1024 * 1024
+FILE_BYTES_MAX = 4 * MIB
+
+# UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
+_BYTE_ORDER_MARKS = (
+    (codecs.BOM_UTF32_LE, "UTF-32-LE"),
+    (codecs.BOM_UTF32_BE, "UTF-32-BE"),
+    (codecs.BOM_UTF16_LE, "UTF-16-LE"),
+    (codecs.BOM_UTF16_BE, "UTF-16-BE"),
+    (codecs.BOM_UTF8, "UTF-8"),
+)
+_YAML_SUFFIXES = (".yaml", ".yml")
+_COMMENT = re.compile(rb"#.*")
+
+
+class FileError(ValueError):
+    """A file or folder that cannot be used. `reason` is the message without its name."""
+
+    def __init__(self, name: str | Path, reason: str) -> None:
+        super().__init__(f"cannot read {source_name(name)}: {reason}")
+        self.reason = reason
+
+
+def source_name(name: str | Path) -> str:
+    """The name of a file in messages."""
+    return "stdin" if name == "-" else str(name)
+
+
+def read_bytes(name: str | Path, kind: str, limit: int = FILE_BYTES_MAX) -> bytes:
+    """Reads a file, or stdin for the string `-`. `kind` is a phrase such as "a crontab"."""
+    try:
+        if name == "-":
+            content = sys.stdin.buffer.read(limit + 1)
+        else:
+            with Path(name).open("rb") as file:
+                content = file.read(limit + 1)
+    except OSError as error:
+        raise FileError(name, str(error.strerror)) from error
+    if len(content) > limit:
+        raise FileError(name, f"too large to be {kind}; the limit is {limit // MIB} MiB")
+    return content
+
+
+def read_text(
+    name: str | Path, kind: str, limit: int = FILE_BYTES_MAX, *, keep_invalid: bool = False
+) -> str:
+    """Reads UTF-8, or UTF-16 or UTF-32 with a byte order mark.
+
+    Comments may be in any 8-bit encoding. Their invalid bytes become lone surrogates, so that
+    a parser can reject one that turns out to be inside a value.
+
+    Args:
+        keep_invalid: treat all lines that way, for a parser that rejects single lines.
+    """
+    content = read_bytes(name, kind, limit)
+    mark, encoding = next(
+        (known for known in _BYTE_ORDER_MARKS if content.startswith(known[0])), (b"", "UTF-8")
+    )
+    if not mark and b"\0" in content[:2]:
+        raise FileError(name, "binary, or UTF-16 without a byte order mark; save it as UTF-8")
+    content = content.removeprefix(mark)
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError as error:
+        if encoding != "UTF-8":
+            raise FileError(name, f"invalid {encoding}; save it as UTF-8") from error
+    if not keep_invalid:
+        try:
+            _COMMENT.sub(b"", content).decode()
+        except UnicodeDecodeError as error:
+            line = error.object.count(b"\n", 0, error.start) + 1
+            raise FileError(name, f"line {line} is not UTF-8; save the file as UTF-8") from None
+    return content.decode(errors="surrogateescape")
+
+
+def parse_payload(text: str) -> bytes:
+    """Returns the text as bytes, or the contents of `@FILE`; `@-` reads stdin."""
+    if text.startswith("@"):
+        return read_bytes(text[1:], "a payload", MIB)
+    return text.encode(errors="surrogateescape")
+
+
+@dataclass
+class Listing:
+    """The files to read, and those left out.
+
+    Attributes:
+        skipped: subfolders and files that a recursive listing would include.
+        ignored: other entries, such as a README.
+    """
+
+    files: list[str] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+    ignored: list[str] = field(default_factory=list)
+
+
+def list_files(paths: Sequence[str], *, recursive: bool, suffixes: tuple[str, ...] = ()) -> Listing:
+    """Replaces each folder with its YAML files and its files with one of `suffixes`.
+
+    With `recursive`, subfolders, JSON files and upper-case suffixes count too.
+    """
+    listing = Listing()
+    suffixes += _YAML_SUFFIXES
+    for name in paths:
+        if name == "-" or not os.path.isdir(name):
+            listing.files.append(name)
+            continue
+        before = len(listing.files)
+        for path in _walk(Path(name), set()) if recursive else folder_entries(Path(name)):
+            if path.is_dir():
+                group = listing.ignored if path.name.startswith(".") else listing.skipped
+            elif path.name.endswith(suffixes):
+                group = listing.files
+            elif path.suffix.lower() in (*suffixes, ".json"):
+                group = listing.files if recursive else listing.skipped
+            else:
+                group = listing.ignored
+            group.append(str(path))
+        if len(listing.files) == before:
+            fix = "" if recursive else "; --recursive reads subfolders and .json files"
+            raise FileError(name, f"there is no .yaml file in it{fix}")
+    named = {Path(name) for name in paths}
+    listing.skipped = [name for name in listing.skipped if Path(name) not in named]
+    listing.ignored = [name for name in listing.ignored if Path(name) not in named]
+    listing.files = list({Path(name): name for name in listing.files}.values())
+    return listing
+
+
+def folder_entries(folder: Path) -> list[Path]:
+    """The entries of a folder, sorted by name."""
+    try:
+        return sorted(folder.iterdir())
+    except OSError as error:
+        raise FileError(folder, str(error.strerror)) from error
+
+
+def _walk(folder: Path, visited: set[Path]) -> Iterator[Path]:
+    """Yields files and hidden folders. Links are followed, and each folder is entered once."""
+    visited.add(folder.resolve())
+    for path in folder_entries(folder):
+        if not path.is_dir() or path.name.startswith("."):
+            yield path
+        elif path.resolve() not in visited:
+            yield from _walk(path, visited)

@@ -1,0 +1,130 @@
+"""Parsed documents, the positions of their values, and errors that point to them."""
+
+from __future__ import annotations
+
+import difflib
+import functools
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+Tree = str | None | list["Tree"] | dict[str, "Tree"]
+
+FAULTS_MAX = 100  # Reading stops after this many errors.
+NO_VALUE = "has no value and is ignored; give it one, or remove the key"
+
+_SYNONYMS = {
+    "time_zone": "tz",
+    "timezone": "tz",
+    "job": "name",
+    "label": "labels",
+    "header": "headers",
+}
+_INDEX = re.compile(r"\[([0-9]{1,9})\]")
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """An error or warning about one place in a file."""
+
+    path: str  # such as nodes[1].api; empty when the file as a whole is meant
+    message: str
+    line: int = field(default=0, compare=False)  # from 1; 0 if unknown
+
+    def __str__(self) -> str:
+        text = f"{self.path}: {self.message}" if self.path else self.message
+        return f"{text} (line {self.line})" if self.line else text
+
+
+@dataclass(slots=True)
+class Node:
+    """A value with its line. In a mapping, that is the line of its key."""
+
+    value: str | list[Node] | dict[str, Node]
+    line: int
+    plain: bool = False  # a scalar without quotes
+
+    def tree(self) -> Tree:
+        """A copy without positions, in which an empty value, `~` and `null` are None."""
+        if isinstance(self.value, str):
+            return None if self.plain and self.value in ("", "~", "null") else self.value
+        if isinstance(self.value, list):
+            return [item.tree() for item in self.value]
+        return {key: item.tree() for key, item in self.value.items()}
+
+    def find(self, path: str) -> tuple[str, Node]:
+        """Returns the path as the user spelled it, and its node or nearest existing parent."""
+        node, written, rest = self, "", path
+        while rest:
+            if index := _INDEX.match(rest):
+                if isinstance(node.value, list) and int(index[1]) < len(node.value):
+                    node, written = node.value[int(index[1])], written + index[0]
+                rest = rest[index.end() :].removeprefix(".")
+                continue
+            keys = node.value if isinstance(node.value, dict) else {}
+            step = rest if rest in keys else re.split(r"[.\[]", rest, maxsplit=1)[0]
+            key = matching_key(step, keys) if step else None
+            if key is None:
+                return join(written, rest), node
+            node, written = keys[key], join(written, key)
+            rest = rest[len(step) :].removeprefix(".")
+        return written, node
+
+    def locate(self, fault: Fault) -> Fault:
+        """Adds the line and the user's spelling of the key to a fault."""
+        written, node = self.find(fault.path)
+        return fault if fault.line else Fault(written, fault.message, node.line)
+
+
+def matching_key(key: str, keys: Collection[str]) -> str | None:
+    """Finds `key` among `keys`, allowing synonyms, any letter case, and - for _."""
+    if key in keys:
+        return key
+    wanted = _normal(key)
+    return next((other for other in keys if _normal(other) == wanted), None)
+
+
+@functools.lru_cache(maxsize=1024)
+def _normal(key: str) -> str:
+    key = key.lower().replace("-", "_")
+    return _SYNONYMS.get(key, key).replace("_", "")
+
+
+def known_keys(
+    tree: Mapping[str, Tree], known: Collection[str], path: str, faults: list[Fault]
+) -> dict[str, Tree]:
+    """Returns a mapping with its keys spelled as in `known`, and reports all other keys."""
+    written: dict[str, str] = {}
+    for key in tree:
+        if len(faults) > FAULTS_MAX:
+            break
+        name = matching_key(key, known)
+        if name is None:
+            close = difflib.get_close_matches(key[:100], known, n=1)
+            names = ", ".join(sorted(known))
+            fix = f"did you mean {close[0]}?" if close else f"expected one of {names}"
+            faults.append(Fault(join(path, key), f"unknown key; {fix}"))
+        elif written.setdefault(name, key) != key:
+            faults.append(Fault(join(path, key), f"means the same as {written[name]}; keep one"))
+    return {name: tree[key] for name, key in written.items()}
+
+
+def join(path: str, key: str | int) -> str:
+    """The path of an item: join("nodes", 1) is nodes[1], join("nodes[1]", "api") nodes[1].api."""
+    if isinstance(key, int):
+        return f"{path}[{key}]"
+    return f"{path}.{key}" if path else key
+
+
+def shown(value: object) -> str:
+    """A value as a fault message shows it: short, and quoted where it is text."""
+    if value is None:
+        return "nothing"
+    if isinstance(value, dict):
+        return "a mapping"
+    if isinstance(value, list):
+        return (
+            "[" + ", ".join(shown(item) for item in value[:4]) + "]" if value else "an empty list"
+        )
+    text = str(value)
+    return repr(text if len(text) <= 60 else text[:57] + "...")

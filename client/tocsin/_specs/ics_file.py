@@ -1,0 +1,166 @@
+"""Reads the all-day events of an iCalendar file (RFC 5545) as an exclusion calendar."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import date, datetime, time, timedelta
+from typing import Any
+
+import icalendar
+from dateutil.rrule import rrulestr
+
+from tocsin._input.tree import Fault, shown
+from tocsin._specs.calendar_file import CalendarDocument
+from tocsin._specs.times import zone_name
+from tocsin.calendar import Calendar, CalendarDates
+from tocsin.errors import ConfigError
+
+YEARS_AHEAD = 10  # for repeating events
+DATES_MAX = 1_000  # The cluster's limit for one calendar.
+REPEATS_MAX = 200_000  # in one file, including past ones
+
+_DAY = timedelta(days=1)
+_TIMING = frozenset({"DTSTART", "DTEND", "DURATION", "RRULE", "RDATE", "EXDATE", "RECURRENCE-ID"})
+# What icalendar and dateutil raise for malformed properties.
+_MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, OSError)
+
+
+def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> CalendarDocument:
+    """Reads a calendar, in `zone` or else the file's own. Raises ConfigError."""
+    if not text.rstrip().upper().endswith("END:VCALENDAR"):
+        raise ConfigError(f"{source}: END:VCALENDAR is missing; export the file again")
+    text = "\n".join(line.rstrip() for line in text.replace("\r", "\n").split("\n") if line)
+    try:
+        # Bytes, because icalendar treats a one-line string as a path.
+        roots = icalendar.Calendar.from_ical(text.strip().encode(errors="replace"), multiple=True)
+        events = [event for root in roots for event in root.walk("VEVENT")]
+        zone = zone or str(roots[0].get("X-WR-TIMEZONE", ""))
+    except RecursionError:
+        raise ConfigError(f"{source}: nested too deeply") from None
+    except _MALFORMED as error:
+        raise ConfigError(f"{source}: invalid iCalendar: {str(error)[:200]}") from error
+    reader = _Events(today)
+    spans: list[tuple[date, date]] = []
+    # An event that replaces one repeat must be read before its series.
+    for event in sorted(events, key=lambda event: "RECURRENCE-ID" not in event):
+        try:
+            spans += reader.spans(event)
+        except _MALFORMED as error:
+            raise ConfigError(f"{source}: {_title(event)}: {error}") from error
+    if not spans:
+        raise ConfigError(f"{source}: no all-day events found; only those become excluded dates")
+    spans, warnings = _merged(spans), reader.warnings
+    if len(spans) > DATES_MAX:
+        spans = [span for span in spans if span[1] >= today - _DAY][:DATES_MAX]
+        last = spans[-1][1] if spans else today
+        limit = f"the limit is {DATES_MAX} date ranges"
+        warnings.append(Fault("", f"{limit}, so only {today} to {last} is stored"))
+    elif reader.truncated:
+        fix = "apply the file again before then"
+        warnings.append(Fault("", f"repeating events are stored until {reader.horizon}; {fix}"))
+    elif spans[-1][1] < today:
+        warnings.append(Fault("", f"the last event was on {spans[-1][1]}; use a newer file"))
+    if not zone:
+        warnings.append(Fault("", "the file names no time zone, so days are in UTC; pass --tz"))
+    calendar = Calendar(
+        name=name, time_zone=zone_name(zone), dates=tuple(CalendarDates(*span) for span in spans)
+    )
+    return CalendarDocument(source, calendar, warnings)
+
+
+class _Events:
+    """Expands events to their first and last days."""
+
+    def __init__(self, today: date) -> None:
+        self.horizon = date(today.year + YEARS_AHEAD, 12, 31)
+        self.truncated = False
+        self.warnings: list[Fault] = []
+        self._replaced: dict[str, set[date]] = {}
+        self._repeats = 0
+
+    def spans(self, event: Any) -> list[tuple[date, date]]:
+        for key, problem in event.errors:
+            if not key or key in _TIMING:
+                raise ValueError(f"invalid {key or 'line'}: {problem}")
+        replaced = self._replaced.setdefault(str(event.get("UID")), set())
+        original = event.get("RECURRENCE-ID")
+        if "EXRULE" in event or (original and "RANGE" in original.params):
+            raise ValueError("EXRULE and RANGE are not supported; list the dates with EXDATE")
+        if original:
+            replaced.add(_day(original.dt))
+        if str(event.get("STATUS")).upper() == "CANCELLED":
+            self.warnings.append(Fault(_title(event), "skipped, because it is cancelled"))
+            return []
+        days = _whole_days(event.start, event.end)
+        if not days:
+            self.warnings.append(Fault(_title(event), "skipped, because it is not all-day"))
+            return []
+        first = _day(event.start)
+        starts = {first}
+        if not original:
+            for rule in _all(event, "RRULE"):
+                starts.update(self._repeated(rule, event.start))
+            starts = (starts | _dates(event, "RDATE")) - _dates(event, "EXDATE") - replaced
+        return [(start, start + (days - 1) * _DAY) for start in starts]
+
+    def _repeated(self, rule: Any, start: date) -> Iterator[date]:
+        if rule.get("FREQ", [""])[0] not in ("DAILY", "WEEKLY", "MONTHLY", "YEARLY"):
+            raise ValueError("RRULE needs a FREQ of DAILY, WEEKLY, MONTHLY or YEARLY")
+        if rule.get("INTERVAL", [1])[0] < 1:
+            raise ValueError("RRULE needs an INTERVAL of 1 or more")
+        # Exporters mix dates and UTC times in UNTIL, which dateutil rejects.
+        until = rule.pop("UNTIL", [date.max])[0]
+        if isinstance(start, datetime) and start.tzinfo and getattr(until, "tzinfo", None):
+            until = until.astimezone(start.tzinfo)
+        midnight = datetime.combine(_day(start), time())
+        for repeat in rrulestr(rule.to_ical().decode(), dtstart=midnight):
+            self._repeats += 1
+            if self._repeats > REPEATS_MAX:
+                raise ValueError(f"too many repeats; the limit is {REPEATS_MAX:,} per file")
+            if repeat.date() > _day(until):
+                return
+            if repeat.date() > self.horizon:
+                self.truncated = True
+                return
+            yield repeat.date()
+
+
+def _whole_days(start: date, end: date) -> int:
+    """The length in days, or 0 for part of a day. Some exporters write 00:00 to 00:00 or 23:59."""
+    days = (_day(end) - _day(start)).days
+    if days < 0:
+        raise ValueError("DTEND is before DTSTART")
+    if not isinstance(start, datetime) or not isinstance(end, datetime):
+        return max(days, 1)
+    if start.time() != time():
+        return 0
+    return days if end.time() == time() else days + 1 if end.time() >= time(23, 59) else 0
+
+
+def _merged(spans: Iterable[tuple[date, date]]) -> list[tuple[date, date]]:
+    merged: list[tuple[date, date]] = []
+    for first, last in sorted(spans):
+        if merged and first - merged[-1][1] <= _DAY:
+            merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
+        else:
+            merged.append((first, last))
+    return merged
+
+
+def _all(event: Any, key: str) -> list[Any]:
+    found = event.get(key, [])
+    return found if isinstance(found, list) else [found]
+
+
+def _dates(event: Any, key: str) -> set[date]:
+    return {_day(item.dt) for line in _all(event, key) for item in line.dts}
+
+
+def _day(value: object) -> date:
+    if not isinstance(value, date):
+        raise ValueError(f"got {shown(value)}, expected a date")
+    return value.date() if isinstance(value, datetime) else value
+
+
+def _title(event: Any) -> str:
+    return f"event {shown(str(event.get('SUMMARY', event.get('UID', ''))))}"

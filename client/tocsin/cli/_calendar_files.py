@@ -1,0 +1,66 @@
+"""Loads the files of `tocsin calendar apply` and `tocsin calendar preview`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from tocsin._input.files import source_name
+from tocsin._specs.calendar_file import CalendarDocument, read_calendars
+from tocsin._specs.times import zone_name
+from tocsin.cli._files import BadInput, list_files, read_text, warn
+from tocsin.errors import ConfigError, InvalidArgument
+
+
+def load(
+    paths: Sequence[str], *, zone: str, name: str = "", recursive: bool = False
+) -> list[CalendarDocument]:
+    """Reads calendars and prints their warnings. `name` and `zone` override those in the files."""
+    files = list_files(paths, recursive=recursive, suffixes=(".ics",)).files
+    try:
+        documents = [document for file in files for document in _read(file, name, zone)]
+    except ConfigError as error:
+        raise BadInput(str(error)) from error
+    if name and len(documents) > 1:
+        raise click.UsageError(f"--name needs one calendar, got {len(documents)}")
+    sources: dict[str, str] = {}
+    for document in documents:
+        warn(f"{document.source}: {warning}" for warning in document.warnings)
+        key = document.calendar.name.removeprefix("default/")
+        if key in sources:
+            raise BadInput(f"{document.source}: {key} is already defined in {sources[key]}")
+        sources[key] = document.source
+    return documents
+
+
+def _read(file: str, name: str, zone: str) -> Iterator[CalendarDocument]:
+    text, source = read_text(file, "a calendar file"), source_name(file)
+    if re.match(r"(?i)\s*BEGIN:VCALENDAR", text):
+        from tocsin._specs.ics_file import read_ics  # noqa: PLC0415 - icalendar is slow to import
+
+        name = name or re.sub(r"[^a-z0-9._-]+", "-", Path(source).stem.lower()).strip("._-")
+        yield read_ics(text, source, name=name, zone=zone, today=datetime.now(UTC).date())
+        return
+    for document in read_calendars(text, source):
+        found = document.calendar
+        found = replace(
+            found, name=name or found.name, time_zone=zone_name(zone) or found.time_zone
+        )
+        yield replace(document, calendar=found)
+
+
+@contextmanager
+def explained(document: CalendarDocument) -> Iterator[None]:
+    """Rewrites a rejection by the cluster to name the file, line and key."""
+    try:
+        yield
+    except InvalidArgument as error:
+        error.message = document.explain(error.message)
+        error.args = (error.message,)
+        raise

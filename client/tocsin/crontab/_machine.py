@@ -1,0 +1,54 @@
+"""Looks up the time zone, users and commands of this machine."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+_ZONE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+)*")
+
+
+def is_zone_name(name: str) -> bool:
+    """Whether text has the form of an IANA time zone name; the server knows which ones exist."""
+    return len(name) <= 64 and _ZONE_NAME.fullmatch(name) is not None
+
+
+def machine_zone(env: Mapping[str, str] = os.environ, etc: Path = Path("/etc")) -> str | None:
+    """The IANA name of this machine's time zone, or None if it cannot be told for certain.
+
+    TZ decides where it is set, as for every program; then the link /etc/localtime, which is what
+    the C library and so cron reads; then the name in /etc/timezone.
+    """
+    if "TZ" in env:
+        zone = env["TZ"].removeprefix(":")
+        return _zone_of_path(zone) if zone.startswith("/") else _zone_or_none(zone or "UTC")
+    try:
+        linked = _zone_of_path(os.readlink(etc / "localtime"))
+        if linked is not None:
+            return linked
+    except OSError:
+        pass  # no link: a copied file does not carry its name
+    try:
+        return _zone_or_none((etc / "timezone").read_text(encoding="utf-8").strip())
+    except (OSError, UnicodeDecodeError):
+        return None
+
+
+def _zone_of_path(path: str) -> str | None:
+    _, found, zone = path.partition("zoneinfo/")
+    return _zone_or_none(zone.removeprefix("posix/")) if found else None
+
+
+def _zone_or_none(zone: str) -> str | None:
+    return zone if is_zone_name(zone) else None
+
+
+def is_command(word: str) -> bool:
+    return bool(shutil.which(word) or shutil.which(word, path="/usr/sbin:/sbin"))
+
+
+def is_user(name: str) -> bool:
+    return os.path.expanduser(f"~{name}") != f"~{name}"

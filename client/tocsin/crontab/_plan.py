@@ -1,0 +1,125 @@
+"""The result of reading a crontab."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from tocsin.errors import TocsinError
+from tocsin.workers.shell_payload import ShellPayload
+
+BLANKS = " \t"
+NO_COMMAND = ("got no command", "write the command after the time fields")
+
+# What a user of cron should know once, and not on every line.
+DIFFERENCES_FROM_CRON = (
+    "A command with a non-zero exit code is retried (3 attempts unless the cluster sets another "
+    "default); cron never retries.",
+    "While a run is active, the next one waits and later occurrences are coalesced into it "
+    "(overlap: queue_one); cron runs them concurrently.",
+    "Occurrences missed during an outage get one late run (misfire: latest); cron skips them.",
+    "Output is kept with the run; cron mails it.",
+    "A command runs on a shell worker's host, as the worker's user unless the plan names one.",
+    "Variables in /etc/environment are not set, though cron often loads them; copy those that "
+    "commands need into the crontab.",
+    "A command is stopped if most nodes are down for longer than its lease (30s by default); for "
+    "long commands, pass a --lease longer than the outage they must survive, such as 10m.",
+)
+
+
+class CrontabError(TocsinError, ValueError):
+    """An option that no line of the crontab could be imported with, such as a bad time zone."""
+
+
+class NotACrontab(CrontabError):
+    """The text is something else, such as a log."""
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that the user should know about one line.
+
+    Attributes:
+        line_number: from 1.
+        severity: refused, and the line is not in the plan; or warning, and it is.
+        message: what was found, and why it matters.
+        fix: what to write or pass instead.
+    """
+
+    line_number: int
+    severity: Literal["refused", "warning"]
+    message: str
+    fix: str
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One line that becomes a job.
+
+    Attributes:
+        line_number: from 1.
+        job_name: the job's part of the name, without a namespace; see _job_name for its stability.
+        schedule: cron expression or nickname, one blank between fields.
+        time_zone: IANA name; always stated, never the server's.
+        command: as the shell gets it: up to the first plain percent sign, escaped ones restored.
+        stdin: what the command can read, ending in a newline; None for nothing.
+        env: the whole environment that the crontab gives, SHELL and PATH included.
+        shell: absolute path.
+        cwd: absolute path from HOME; None for the home of the worker's user.
+        user: who runs it.
+        original: the line as written.
+        notes: what was decided for this line, for the plan.
+        run_as: the user that the worker switches to; None for the worker's own.
+    """
+
+    line_number: int
+    job_name: str
+    schedule: str
+    time_zone: str
+    command: str
+    stdin: str | None
+    env: Mapping[str, str]
+    shell: str
+    cwd: str | None
+    user: str
+    original: str
+    notes: tuple[str, ...]
+    run_as: str | None = None
+
+    def payload(self) -> ShellPayload:
+        """The payload of the job, for the handler `shell`."""
+        return ShellPayload(
+            command=self.command,
+            shell=self.shell,
+            env=self.env,
+            stdin=self.stdin,
+            cwd=self.cwd,
+            user=self.run_as,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What an import would do, in the order of the lines."""
+
+    source_name: str
+    entries: tuple[Entry, ...]
+    problems: tuple[Problem, ...]
+
+    @property
+    def refused(self) -> tuple[Problem, ...]:
+        return tuple(one for one in self.problems if one.severity == "refused")
+
+    @property
+    def warnings(self) -> tuple[Problem, ...]:
+        return tuple(one for one in self.problems if one.severity == "warning")
+
+
+class Refusal(Exception):
+    """Ends the reading of one line; becomes its Problem."""
+
+    def __init__(self, message: str, fix: str) -> None:
+        self.message = message
+        self.fix = fix
+        super().__init__(message)

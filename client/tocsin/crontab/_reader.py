@@ -1,0 +1,390 @@
+"""Reads a crontab line by line."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import MappingProxyType
+
+from tocsin.crontab._command import command_warnings, likely_user, split_stdin
+from tocsin.crontab._machine import is_zone_name
+from tocsin.crontab._names import (
+    ALMOST_ASSIGNMENT,
+    HASH_CHARS,
+    PREFIX_CHARS_MAX,
+    command_slug,
+    slugify,
+)
+from tocsin.crontab._plan import (
+    BLANKS,
+    NO_COMMAND,
+    CrontabError,
+    Entry,
+    NotACrontab,
+    Plan,
+    Problem,
+    Refusal,
+)
+from tocsin.crontab._schedule import (
+    checked_schedule,
+    split_schedule,
+)
+from tocsin.workers.shell_payload import DEFAULT_SHELL, ENV_NAME, USER_NAME
+
+# What cron gives a command that the crontab does not set. HOME, LOGNAME and USER are those of the
+# user, and so the worker's own. Debian's cron has the first two folders, and cronie all four.
+CRON_PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
+
+# A file is not a crontab if more lines than this, and most so far, do not resemble an entry.
+FOREIGN_LINES_MAX = 100
+LINES_MAX = 50_000
+VARIABLES_MAX = 500  # Each entry has a copy.
+
+
+def parse_crontab(
+    text: str,
+    *,
+    system: bool,
+    default_zone: str | None,
+    worker_user: str,
+    source_name: str,
+    job_prefix: str | None = None,
+    all_users: bool = False,
+    is_command: Callable[[str], bool] | None = None,
+) -> Plan:
+    """Reads a crontab.
+
+    Args:
+        text: the whole file.
+        system: whether each line names its user before the command (/etc/crontab, /etc/cron.d).
+        default_zone: IANA name for lines without CRON_TZ; None if not known.
+        worker_user: the user that the shell workers run as; lines of others are refused.
+        source_name: the file's name; its last part begins every job name, so that a second import
+            of the same file finds its jobs again wherever it was run from.
+        job_prefix: begins every job name in place of source_name.
+        all_users: with system, accept every user's lines and run each as its user.
+        is_command: whether a word is an installed program; helps to notice a user field.
+
+    Returns:
+        The plan. Every line that is neither blank nor a comment is in it: as an entry, as a
+        problem, or as part of the environment of entries below.
+
+    Raises:
+        CrontabError: default_zone or job_prefix cannot be used with any line, or the text is
+            not a crontab.
+    """
+    if default_zone is not None and not is_zone_name(default_zone):
+        raise CrontabError(f"got the time zone {default_zone!r}, expected {_ZONE_EXPECTED}")
+    prefix = slugify(Path(source_name).name, PREFIX_CHARS_MAX) if job_prefix is None else job_prefix
+    if len(prefix) > PREFIX_CHARS_MAX or not _NAME_PART.fullmatch(prefix):
+        raise CrontabError(
+            f"got the prefix {prefix!r}, expected 1 to {PREFIX_CHARS_MAX} of a-z 0-9 . _ -, "
+            "beginning with a letter or digit"
+        )
+    reader = _Reader(
+        system=system,
+        default_zone=default_zone,
+        worker_user=worker_user,
+        prefix=prefix,
+        all_users=system and all_users,
+        is_command=is_command,
+    )
+    if "\n" not in text:
+        text = text.replace("\r", "\r\n")  # Otherwise a first comment would hide every entry.
+    if text.count("\n") > LINES_MAX:
+        raise NotACrontab(f"{source_name} is not a crontab; the limit is {LINES_MAX:,} lines")
+    lines = text.removeprefix("\ufeff").split("\n")
+    reader.check_line_ends(lines)
+    for line_number, line in enumerate(lines, start=1):
+        reader.read(line_number, line.removesuffix("\r"))
+        if reader.foreign_lines > max(FOREIGN_LINES_MAX, len(reader.entries)):
+            raise NotACrontab(
+                f"{source_name} is not a crontab: {reader.foreign_lines} of its first "
+                f"{line_number} lines are neither entries nor variables"
+            )
+    problems = sorted(reader.problems, key=lambda problem: problem.line_number)
+    return Plan(source_name, tuple(reader.entries), tuple(problems))
+
+
+_LIKE_ENTRY = re.compile(r"-?(?:@[A-Za-z]+|(?:[0-9*,/~-]+[ \t]+){3})")
+_NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+_ZONE_EXPECTED = "an IANA name such as Europe/Berlin or UTC"
+# Also what is left of bytes that are not UTF-8, which no payload could carry.
+_UNSTORABLE = re.compile("[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
+# The two quotes of a name or value must match, and nothing may follow a quoted value.
+_ASSIGNMENT = re.compile(
+    r"""(?: "(?P<double_name>[^"=]+)" | '(?P<single_name>[^'=]+)' | (?P<name>[^\s"'=][^\s=]*) )
+    [ \t]* = [ \t]*(?![ \t])
+    (?: "(?P<double>[^"]*)" | '(?P<single>[^']*)' | (?P<plain>[^"'\s](?:.*[^ \t])?)? ) [ \t]*""",
+    re.VERBOSE,
+)
+
+
+@dataclass(slots=True)
+class _Reader:
+    """The state of reading: what the lines so far set for the lines below."""
+
+    system: bool
+    default_zone: str | None
+    worker_user: str
+    prefix: str
+    all_users: bool
+    is_command: Callable[[str], bool] | None
+    foreign_lines: int = 0
+    entries: list[Entry] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    env: dict[str, str] = field(default_factory=dict)
+    zone_line: int = 0
+    # Settings that could not be read, by name, with their line. Lines below must not run with what
+    # was set before or with nothing, so they are refused until the name is set again.
+    unreadable: dict[str, int] = field(default_factory=dict)
+    names_taken: dict[str, int] = field(default_factory=dict)
+
+    def check_line_ends(self, lines: list[str]) -> None:
+        if any(line.endswith("\r") for line in lines):
+            first = next(n for n, line in enumerate(lines, start=1) if line.endswith("\r"))
+            self._warn(
+                first,
+                "lines end in a carriage return, which cron passes to the command; the import "
+                "removes it",
+                "convert the file to Unix line endings",
+            )
+        if lines[-1].strip(BLANKS) and not lines[-1].lstrip(BLANKS).startswith("#"):
+            self._warn(
+                len(lines),
+                "the last line does not end in a newline, so cron ignores it; it is imported",
+                "end the file with a newline, or delete the line",
+            )
+
+    def read(self, line_number: int, line: str) -> None:
+        content = line.lstrip(BLANKS)
+        if not content or content.startswith("#"):
+            return
+        try:
+            if unstorable := _UNSTORABLE.search(content):
+                raise Refusal(
+                    f"got {unstorable[0]!r}, a control character or a byte that is not UTF-8",
+                    "remove it, or save the file as UTF-8",
+                )
+            if assignment := _assignment(content):
+                self._assign(line_number, *assignment)
+            else:
+                self._enter(line_number, line, content)
+        except Refusal as refusal:
+            if almost := ALMOST_ASSIGNMENT.match(content):
+                self.unreadable[almost[1]] = line_number
+            self.foreign_lines += not _LIKE_ENTRY.match(content)
+            self.problems.append(Problem(line_number, "refused", refusal.message, refusal.fix))
+
+    def _warn(self, line_number: int, message: str, fix: str) -> None:
+        self.problems.append(Problem(line_number, "warning", message, fix))
+
+    # ---- NAME = value
+
+    def _assign(self, line_number: int, name: str, value: str) -> None:
+        if not ENV_NAME.fullmatch(name):
+            raise Refusal(
+                f"got the variable name {name!r}, which no shell can read",
+                "use letters, digits and _ only, or delete the line",
+            )
+        if name in ("LOGNAME", "USER"):
+            # cron sets both itself after reading the crontab.
+            self._warn(
+                line_number,
+                f"{name} is always the user that runs the command; cron ignores this line too",
+                "delete the line",
+            )
+            return
+        if len(self.env) >= VARIABLES_MAX and name not in self.env:
+            raise Refusal(f"the limit is {VARIABLES_MAX} variables", "set them in a script")
+        self._check_setting(name, value)
+        self._remark_on_setting(line_number, name, value)
+        self.env[name] = value
+        self.unreadable.pop(name, None)
+        if name == "CRON_TZ":
+            self.zone_line = line_number
+
+    def _check_setting(self, name: str, value: str) -> None:
+        if name in ("SHELL", "HOME") and not value.startswith("/"):
+            raise Refusal(
+                f"got {name}={value!r}, expected an absolute path",
+                f"write {name}=/... with the full path",
+            )
+        if name == "CRON_TZ" and value and not is_zone_name(value):
+            raise Refusal(
+                f"got CRON_TZ={value!r}, expected {_ZONE_EXPECTED}",
+                "write CRON_TZ=Region/City",
+            )
+
+    def _remark_on_setting(self, line_number: int, name: str, value: str) -> None:
+        if name == "MAILTO" and value:
+            self._warn(
+                line_number,
+                f"no mail is sent to {value}; the output is kept with each run instead",
+                "read it with `tocsin run output`, or send it from the command itself",
+            )
+        elif name == "TZ":
+            self._warn(
+                line_number,
+                "TZ is passed to the commands but does not affect their schedules, as in cron",
+                "write CRON_TZ= to set the time zone of the schedules below",
+            )
+        elif name == "CRON_TZ" and value and _zone_key(value) != _zone_key(self.default_zone):
+            self._warn(
+                line_number,
+                f"the lines below are scheduled in {value}, as in cronie; Debian's cron ignores "
+                "CRON_TZ and uses the machine's zone",
+                "if this crontab is from Debian or Ubuntu, delete this line to keep its times",
+            )
+        elif name == "RANDOM_DELAY" and value.strip("0"):
+            self._warn(
+                line_number,
+                "RANDOM_DELAY is ignored; runs are due at their scheduled time",
+                "stagger the minutes of the schedules, or delete this line",
+            )
+
+    # ---- schedule command
+
+    def _enter(self, line_number: int, original: str, content: str) -> None:
+        notes: list[str] = []
+        if almost := ALMOST_ASSIGNMENT.match(content):
+            raise Refusal(
+                f"got a value of {almost[1]} with an unclosed quote, or text after the closing "
+                "quote",
+                f"quote the whole value of {almost[1]} once, or not at all",
+            )
+        if content.startswith("-"):
+            content = content[1:]
+            notes.append("the leading '-' only disables cron's logging and is ignored")
+        fields, rest = split_schedule(content)
+        time_zone, zone_note = self._time_zone()
+        column, raw_command = self._split_user(line_number, rest)
+        schedule = checked_schedule(fields, column, raw_command, time_zone)
+        user = self._checked_user(column)
+        if self.unreadable:
+            name, broken_line = next(iter(self.unreadable.items()))
+            raise Refusal(
+                f"{name} on line {broken_line} is invalid, and this line depends on it",
+                f"correct line {broken_line}",
+            )
+        if time_zone is None:
+            raise Refusal(
+                "no CRON_TZ is set above this line, and this machine's time zone is unknown",
+                "pass --tz with an IANA name such as Europe/Berlin, or write CRON_TZ= above",
+            )
+        command, stdin = split_stdin(raw_command)
+        written = command
+        if option := re.match(r"-n(?:[ \t]+|$)", command):
+            command = command[option.end() :]
+            notes.append("-n only limits cronie's mail to failures and is left out")
+        if not command.strip():
+            raise Refusal(*NO_COMMAND)
+        if command.startswith("-"):
+            self._warn(
+                line_number,
+                "the command begins with -, which the shell reads as an option",
+                "remove the option",
+            )
+        for message, fix in command_warnings(raw_command):
+            self._warn(line_number, message, fix)
+        if self.all_users:
+            notes.append(f"runs as {user}")
+        home = self.env.get("HOME")
+        if home is not None:
+            notes.append(f"runs in {home}, from HOME")
+        self.entries.append(
+            Entry(
+                line_number=line_number,
+                job_name=self._job_name(schedule, user, raw_command, written),
+                schedule=schedule,
+                time_zone=time_zone,
+                command=command,
+                stdin=stdin,
+                env=MappingProxyType({"PATH": CRON_PATH, "SHELL": DEFAULT_SHELL, **self.env}),
+                shell=self.env.get("SHELL", DEFAULT_SHELL),
+                cwd=home,
+                user=user,
+                original=original,
+                notes=(zone_note, *notes),
+                run_as=user if self.all_users else None,
+            )
+        )
+
+    def _split_user(self, line_number: int, rest: str) -> tuple[str, str]:
+        """The user column with the blanks after it, empty in a user's crontab; and the command."""
+        if self.system:
+            user = re.split(r"[ \t]", rest, maxsplit=1)[0]
+            if not user.startswith("*") and ("/" in user or "=" in user):
+                raise Refusal(
+                    f"got {user!r}, expected the user name that a system crontab requires",
+                    "write the user before the command, or leave out --system for a user's crontab",
+                )
+            command = rest[len(user) :].lstrip(BLANKS)
+            return rest[: len(rest) - len(command)], command
+        if word := likely_user(rest, self.is_command):
+            self._warn(
+                line_number,
+                f"the command begins with the word {word}, which looks like a user",
+                "pass --system if this is a system crontab",
+            )
+        return "", rest
+
+    def _checked_user(self, column: str) -> str:
+        if not self.system:
+            return self.worker_user
+        user = column.strip(BLANKS)
+        if self.all_users and not USER_NAME.fullmatch(user):
+            raise Refusal(
+                f"got {user!r}, expected a user name", "write the user before the command"
+            )
+        if not self.all_users and user != self.worker_user:
+            raise Refusal(
+                f"runs as {user}, but the worker's user is {self.worker_user}",
+                f"pass --user {user} if the shell workers run as {user}; or --all-users to run "
+                "each line as its own user",
+            )
+        return user
+
+    def _time_zone(self) -> tuple[str | None, str]:
+        """The zone of the line being read, and the note that says where it is from."""
+        explicit = self.env.get("CRON_TZ")
+        if explicit:
+            return explicit, f"time zone {explicit} from CRON_TZ on line {self.zone_line}"
+        return self.default_zone, f"time zone {self.default_zone}, without CRON_TZ"
+
+    def _job_name(self, schedule: str, user: str, raw_command: str, command: str) -> str:
+        """A name that only the line decides, so that moving it in the file does not rename its job.
+
+        The hash covers the schedule, the command, the user of a system crontab and CRON_TZ, but
+        not other settings nor --tz: changing those changes the job instead of making another.
+        Equal lines are told apart by their order.
+        """
+        parts = (
+            self.env.get("CRON_TZ", ""),
+            schedule,
+            user if self.system else "",
+            raw_command,
+        )
+        digest = hashlib.sha256("\0".join(parts).encode()).hexdigest()
+        name = f"{self.prefix}-{command_slug(command)}-{digest[:HASH_CHARS]}"
+        count = self.names_taken[name] = self.names_taken.get(name, 0) + 1
+        return name if count == 1 else f"{name}-{count}"
+
+
+# ---- the parts of a line
+
+
+def _assignment(content: str) -> tuple[str, str] | None:
+    """Name and value, if cron reads the line as an assignment; there is no expansion in values."""
+    found = _ASSIGNMENT.fullmatch(content)
+    if found is None:
+        return None
+    name = found["name"] or found["double_name"] or found["single_name"]
+    return name, found["double"] or found["single"] or found["plain"] or ""
+
+
+def _zone_key(zone: str | None) -> str:
+    return (zone or "").lower().removeprefix("etc/")
