@@ -29,7 +29,7 @@ def jobs(count: int) -> list[Job]:
     second = timedelta(seconds=1)
     return [
         Job(
-            name=f"failover/job-{number:03}",
+            name=f"job-{number:03}",
             handler="noop",
             schedules=(Every(second),),
             jitter=second,

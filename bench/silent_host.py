@@ -69,7 +69,7 @@ def measure(network: hosts.Network, options: argparse.Namespace) -> dict[str, An
     working = worker.start(f"python -m bench._worker {endpoints} w1 500 starts")
     apply = f"tocsin.Client().apply_jobs(bench.failover.jobs({options.jobs}))"
     client.run(f"python -c 'import bench.failover, tocsin; {apply}'")
-    hosts.until("the worker connects", lambda: client.run("tocsin worker list -o name").stdout)
+    hosts.until("runs succeed", lambda: client.json("tocsin run list --state succeeded"))
 
     cuts_s: list[tuple[float, float]] = []  # just before and just after each cut
     for _ in range(options.cuts):
