@@ -218,6 +218,9 @@ __all__ = [
 # gRPC logs to stderr whenever a node disconnects; callers get those failures as exceptions anyway.
 # It reads this variable when it is imported, so set it before any submodule loads.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+# gRPC's fork handlers restart its threads in the child, where they abort at random. Without the
+# handlers, a child that makes no calls, such as one in a process pool, is safe.
+os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest first.
 _MODULES = (

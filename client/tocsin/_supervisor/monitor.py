@@ -163,7 +163,8 @@ class _Watch:
         """Ends every descendant, and returns those that were running."""
         if not self._any_left():
             return []
-        found = self._tree.scan()
+        # The shell goes first, or it could run its next command when a child dies.
+        found = sorted(self._tree.scan(), key=lambda each: each.pid != self._child.pid)
         self._kill_time = min(self._kill_time, boottime() + self._command.grace)
         if boottime() < min(self._kill_time, self._deadline):
             spare = self._child.pid if self._command.cooperative else 0

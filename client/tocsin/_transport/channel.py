@@ -32,6 +32,7 @@ from grpc_status import rpc_status
 from tocsin._transport import retry as _retry
 from tocsin._transport.credentials import SERVER_NAME, CredentialFile
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
+from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin._transport.search import LEADER_ADDRESS, LEADER_ID, TERM, find_successor, headers
@@ -168,35 +169,12 @@ def _default_file() -> Path:
     return path
 
 
-class _Forks:
-    """Whether this process is a child of one that had used grpc, whose threads it then lacks."""
-
-    used = False
-    is_orphan = False
-
-    @classmethod
-    def check(cls) -> None:
-        if cls.is_orphan:
-            raise ConfigError(
-                "this process was forked after its parent had called a node, which grpc does not "
-                "support: fork before the first call, or start processes with 'spawn'"
-            )
-        cls.used = True
-
-    @classmethod
-    def after_in_child(cls) -> None:
-        cls.is_orphan = cls.is_orphan or cls.used
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_Forks.after_in_child)
-
-
 class Stubs:
     """The services of one node, on one channel."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self.channel = channel
+        Forks.channels.add(channel)
         self.jobs: job_pb2_grpc.JobServiceAsyncStub = job_pb2_grpc.JobServiceStub(channel)
         self.runs: run_pb2_grpc.RunServiceAsyncStub = run_pb2_grpc.RunServiceStub(channel)
         self.workers: worker_pb2_grpc.WorkerServiceAsyncStub = worker_pb2_grpc.WorkerServiceStub(
@@ -497,7 +475,7 @@ class Pool:
         owner = (os.getpid(), asyncio.get_running_loop())
         if self._owner != owner:
             if self._dial_address is None:
-                _Forks.check()  # before old channels are let go of, where grpc would hang
+                Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._links, self._retired = owner, {}, []
 
     def _link(self, node: str) -> Link:

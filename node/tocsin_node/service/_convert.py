@@ -299,6 +299,8 @@ def _attempt(proto: run_pb2.Attempt, stored: Attempt) -> None:
     if stored.error_kind or stored.error_message:
         proto.error.kind = stored.error_kind
         proto.error.message = stored.error_message
+    if stored.details:
+        proto.details.MergeFromString(stored.details)
 
 
 def _attempt_under_way(proto: run_pb2.Attempt, lease: Lease) -> None:

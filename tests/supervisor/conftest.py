@@ -1,0 +1,3 @@
+from tests.support.client import kit
+
+__all__ = ["kit"]

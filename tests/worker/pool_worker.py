@@ -1,0 +1,42 @@
+"""A worker program whose handlers start processes."""
+
+import multiprocessing
+import subprocess
+import sys
+from concurrent.futures import ProcessPoolExecutor
+
+import grpc  # noqa: F401 - programs may import it before Tocsin
+
+from tocsin import Worker
+
+worker = Worker([sys.argv[-1]])
+
+
+def square(number):
+    return number * number
+
+
+@worker.handler("in_thread")
+@worker.handler("in_process", executor="process")
+def pools(ctx, method=None):
+    context = multiprocessing.get_context(method)
+    with context.Pool(2) as pool:
+        squares = pool.map(square, range(4))
+    with ProcessPoolExecutor(2, context) as executor:
+        return list(executor.map(square, squares))
+
+
+@worker.handler(executor="process")
+def waits(ctx):
+    subprocess.run("echo $$ > pid; exec sleep 99", shell=True, start_new_session=True, check=True)  # noqa: S602 - a constant
+
+
+@worker.handler("fails_in_thread")
+@worker.handler(executor="process")
+def fails(ctx):
+    print("working")
+    raise ValueError("bad\x1b[2J\nforged")
+
+
+if __name__ == "__main__":
+    worker.run()
