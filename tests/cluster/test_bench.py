@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from bench.mixed import FAULTS, run_once
+
 JOBS = 500
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -31,3 +33,10 @@ def test_a_small_herd_runs_once_each_and_is_drawn(tmp_path: Path) -> None:
 
     _run("bench.report", str(found), "--starts", str(starts), "--out", str(picture))
     assert f"{began} runs due at once" in picture.read_text()
+
+
+def test_a_small_mixed_herd_loses_nothing(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    mix = "all,sync,pinned,rates,calendars,dependants"
+    found = run_once(f"--jobs={JOBS}", "--namespaces=20", f"--mix={mix}")
+    assert {fault: found[fault] for fault in FAULTS} == dict.fromkeys(FAULTS, 0)
