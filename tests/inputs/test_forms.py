@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from tocsin import errors
+from tocsin._input.documents import DocumentError, definitions
 from tocsin._input.files import read_text
 from tocsin._specs.access_file import read_access
 from tocsin._specs.calendar_file import read_calendars
@@ -170,3 +171,10 @@ def test_an_endless_cluster_file_is_refused(kind):
 def test_an_empty_quota_does_not_mean_unlimited(read):
     with pytest.raises(ERRORS, match="max_jobs: got ''"):
         read("access", "namespaces: {a: {max_jobs: }}")
+
+
+def test_aliases_are_bounded_across_definitions():
+    text = "- &a [" + "1," * 1_000 + "]\n"
+    assert len(list(definitions(text + "- *a\n" * 900))) == 901
+    with pytest.raises(DocumentError, match="aliases expand too far"):
+        list(definitions(text + "- *a\n" * 1_100))

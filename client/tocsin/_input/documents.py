@@ -22,7 +22,9 @@ from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join
 TEXT_CHARS_MAX = 1024 * 1024  # of a file with one document
 DEPTH_MAX = 100
 VALUES_MAX = 250_000  # in one definition; more than fit in the largest payload
-ALIASED_VALUES_MAX = 4_000_000  # in one file
+# Aliases may expand to the first number plus one per character of the file, up to the second.
+ALIASED_VALUES_BASE = 1_000_000
+ALIASED_VALUES_MAX = 4_000_000
 CHARS_PER_VALUE = 32  # Long text counts as several values.
 
 _QUOTE = "if this is text, put the whole value in quotes"
@@ -93,7 +95,9 @@ def definitions(text: str, *, split_lists: bool = True) -> Iterator[Parsed]:
     failure: Exception | None = None
     for events in _parsers(text):
         try:
-            composed = _Composer(events, invalid_bytes=invalid > 0).definitions(split_lists)
+            composed = _Composer(events, len(text), invalid_bytes=invalid > 0).definitions(
+                split_lists
+            )
             for parsed in itertools.islice(composed, count, None):
                 count += 1
                 yield parsed
@@ -145,11 +149,12 @@ def _syntax_error(text: str, error: Exception | None) -> DocumentError:
 class _Composer:
     """Builds nodes from parser events."""
 
-    def __init__(self, events: Iterator[Any], *, invalid_bytes: bool) -> None:
+    def __init__(self, events: Iterator[Any], chars: int, *, invalid_bytes: bool) -> None:
         self._events = events
         self._invalid_bytes = invalid_bytes
         self._anchors: dict[str, tuple[Node, int, int]] = {}  # node, values, levels
         self._aliased = 0
+        self._aliased_max = min(ALIASED_VALUES_BASE + chars, ALIASED_VALUES_MAX)
         self._values = 0
         self._deepest = 0
         self._path: list[str | int] = []
@@ -266,8 +271,8 @@ class _Composer:
 
     def _count_aliased(self, values: int, line: int) -> None:
         self._aliased += values
-        if self._aliased > ALIASED_VALUES_MAX:
-            limit = f"{ALIASED_VALUES_MAX:,} values per file"
+        if self._aliased > self._aliased_max:
+            limit = f"{self._aliased_max:,} values for a file of this size"
             raise DocumentError(f"aliases expand too far; the limit is {limit}", line)
 
     def _fault(self, message: str, line: int, key: str = "") -> None:
