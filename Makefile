@@ -110,6 +110,7 @@ else
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
 	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule/test_oracle.py \
 	  tests/schedule/test_zone.py tests/api/test_bad_input.py $(SIDE_BY_SIDE) --dist worksteal $(ARGS) || failed=1; \
+	TOCSIN_COMMAND_REPEATS=20 $(BIN)/python -m pytest tests/supervisor/test_like_cron.py -q || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -k damage -s || failed=1; \
 	$(BIN)/tocsin verify --all --seeds $${SEEDS:-3} --at-once $(or $(filter-out 0,$(JOBS)),$(if $(JOBS),1,2)) \
 	  --json build/chaos.json --html build/chaos.html || failed=1; \

@@ -25,6 +25,7 @@ RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
 GROUP_BYTES_MAX = 32 * 1024  # of results in one group, which must fit one operation of the log
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
+DETAILS_BYTES_MAX = 64 * 1024
 
 
 def check_items(items: Sequence[Any], field: str, *, most: int) -> None:
@@ -71,8 +72,15 @@ def commands_of(
     Raises:
         Refusal: one of them says nothing.
     """
+
+    def is_grouped(item: worker_pb2.Completions.Item) -> bool:
+        """A group cannot hold details, but `_successes` must see every oversized result."""
+        return item.HasField("result") and (
+            not item.HasField("details") or len(item.result) > result_bytes_max
+        )
+
     commands: list[Complete | Release | Successes] = []
-    for succeeded, neighbours in groupby(frame.items, lambda item: item.HasField("result")):
+    for succeeded, neighbours in groupby(frame.items, is_grouped):
         if succeeded:
             items = list(neighbours)
             runs = [item.lease.run for item in items]
@@ -143,13 +151,18 @@ def _successes(
 
 
 def _command_of(item: worker_pb2.Completions.Item) -> Complete | Release:
-    """The command that a report other than a success stands for.
+    """The command for a report that is not part of a group.
 
     Raises:
         Refusal: it says nothing.
     """
     run, token = item.lease.run, item.lease.fencing_token
     kind = item.WhichOneof("outcome")
+    details = item.details.SerializeToString()
+    if len(details) > DETAILS_BYTES_MAX:
+        details = b""  # the outcome still counts
+    if kind == "result":
+        return Complete(run, token, AttemptOutcome.SUCCEEDED, item.result, details=details)
     if kind == "error":
         return Complete(
             run,
@@ -159,9 +172,10 @@ def _command_of(item: worker_pb2.Completions.Item) -> Complete | Release:
             error_message=_head_and_tail(item.error.message),
             retryable=item.retryable,
             retry_after_ms=_retry_after_ms(item.retry_after.seconds, item.retry_after.nanos),
+            details=details,
         )
     if kind == "cancelled":
-        return Complete(run, token, AttemptOutcome.CANCELLED)
+        return Complete(run, token, AttemptOutcome.CANCELLED, details=details)
     if kind == "released":
         return Release(run, token, "the worker released the run before starting it")
     raise refuse_field("completions.items.outcome", None, "result, error, cancelled or released")

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, refuse_field
 from tocsin_node.core.command import Release
+from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
@@ -507,6 +508,7 @@ class SessionStream:
         replica, leases = self._service.replica, self._service.leases
         limit_bytes = replica.config.limits.result_bytes
         reports = commands_of(completions, result_bytes_max=limit_bytes)
+        reports = [for_schema(report, replica.state.schema) for report in reports]
         commands = ownership.screened(replica.state, self._context.caller, reports)
         releases = [command for command in commands if isinstance(command, Release)]
         leases.seal(releases)

@@ -1,0 +1,89 @@
+"""The client in servers that fork, including real gunicorn with --preload."""
+
+import asyncio
+import http.client
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from tocsin.v1 import job_pb2
+
+APP = """
+import os, sys, tocsin
+client = tocsin.Client([{address!r}])
+
+def call():
+    return client.create_job(tocsin.Job(name="default/report", handler="work")).uid
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    return [b"%d %d" % (call(), os.getpid())]
+"""
+HOOK = """
+def post_worker_init(worker):
+    from web import call
+    call()
+"""
+FORKS = """
+import signal
+from web import *
+for _ in range(10):
+    call()
+    if not (pid := os.fork()):
+        signal.alarm(10)
+        try:
+            call()
+        except tocsin.ConfigError:
+            sys.exit(0)
+        sys.exit(1)
+    assert os.waitpid(pid, 0)[1] == 0
+call()
+"""
+
+
+@pytest.fixture
+async def folder(kit, tmp_path):
+    async def answer(request, context):
+        return job_pb2.CreateJobResponse(job=job_pb2.Job(name=request.job.name, uid=7))
+
+    node = await kit.node()
+    node.answer = answer
+    (tmp_path / "web.py").write_text(APP.format(address=node.address))
+    return tmp_path
+
+
+async def test_a_child_forked_after_a_call_exits_cleanly(folder):
+    done = await asyncio.to_thread(
+        subprocess.run, [sys.executable, "-c", FORKS], cwd=folder, capture_output=True, timeout=60
+    )
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+def get(address):
+    connection = http.client.HTTPConnection(*address, timeout=30)
+    try:
+        connection.request("GET", "/")
+        return connection.getresponse().read().split()
+    finally:
+        connection.close()
+
+
+async def test_the_client_works_under_gunicorn_preload(folder, capfd):
+    (folder / "gunicorn.conf.py").write_text(HOOK)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "--max-requests=2"]
+        command += ["--no-control-socket", f"--bind=fd://{listener.fileno()}", "web:app"]
+        server = await asyncio.to_thread(
+            subprocess.Popen, command, cwd=folder, pass_fds=[listener.fileno()]
+        )
+        try:
+            answers = [await asyncio.to_thread(get, listener.getsockname()) for _ in range(7)]
+        finally:
+            server.terminate()
+            code = await asyncio.to_thread(server.wait, 60)
+    assert {uid for uid, _ in answers} == {b"7"}
+    assert len({pid for _, pid in answers}) >= 4, "replacement workers served requests too"
+    assert code == 0
+    assert "Traceback" not in capfd.readouterr().err
