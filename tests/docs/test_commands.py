@@ -16,6 +16,7 @@ import pytest
 
 from tests.docs.pages import ROOT, WRITTEN, block, commands
 from tests.docs.reader import Reader, query, run, until, wait_until_healthy
+from tests.support.mailbox import mailbox
 from tocsin_node.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
@@ -124,6 +125,17 @@ def test_notifications_page(page, monkeypatch, tmp_path):
     until(event.exists, "the command")
     documented = block("guide/notifications.md", '"version": 1')
     assert shape(json.loads(event.read_text())) == shape(json.loads(documented))
+
+
+@follows("docs/guide/notifications.md")
+def test_a_destination_from_the_guide(page):
+    with mailbox() as (url, received):
+        script = block("guide/notifications.md", "--destinations-dir")
+        script, replaced = re.subn(r"mailtos://[^?]+", url, script)
+        assert replaced == 1
+        for line in script.splitlines():
+            (page.start if line.endswith("&") else run)(line.removesuffix(" &"))
+    assert b"Subject: Test notification" in received[0].content
 
 
 def shape(value):

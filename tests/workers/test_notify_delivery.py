@@ -13,14 +13,13 @@ from types import SimpleNamespace
 
 import pytest
 import standardwebhooks
-from aiosmtpd.controller import Controller
 
 from tests.support.http_site import Site, reply, self_signed
+from tests.support.mailbox import mailbox
 from tests.workers.test_notify import EVENT, SECRET, deliver
 from tocsin import AttemptFailed, ConfigError
 from tocsin.workers import notify
 from tocsin.workers.notify_payload import NotifyPayload, Webhook
-from tocsin_node.ports import free_ports
 
 pytestmark = [
     pytest.mark.usefixtures("dns"),
@@ -96,6 +95,13 @@ def test_with_authentication_a_fixed_secret_needs_a_namespace(monkeypatch):
         notify.create_notify_worker(secrets={"key": SECRET})
 
 
+def test_a_command_gets_only_the_variables_that_the_sender_passes_on(monkeypatch):
+    monkeypatch.setenv("PAGER_TEAM", "ops")
+    payload = {"command": ["printenv", "PAGER_TEAM"]}
+    assert failure(payload, allow_commands=True).kind == "exit-code-1"
+    assert deliver(payload, allow_commands=True, pass_env=["PAGER_*"])["exit_code"] == 0
+
+
 def test_new_keys_are_omitted_at_their_defaults():
     payload = NotifyPayload(webhook=Webhook(url="http://x"))
     assert payload.to_json_bytes() == b'{"webhook": {"url": "http://x"}}'
@@ -145,27 +151,17 @@ def test_chat_services_get_a_readable_message(chat, store, caplog, url, key):
 
 
 def test_email(store):
-    received = []
-
-    async def accept(server, session, envelope):
-        received.append(envelope)
-        return "250 OK"
-
-    (port,) = free_ports(1)
-    folder = store(mail=f"mailto://127.0.0.1:{port}?from=tocsin@example.com&to=ops@example.com")
-    server = Controller(SimpleNamespace(handle_DATA=accept), "127.0.0.1", port, ready_timeout=30)
-    server.start()
-    try:
+    with mailbox() as (url, received):
+        folder = store(mail=f"{url}?from=tocsin@example.com&to=ops@example.com")
         for event in (replace(EVENT, error_message="<b>café</b>"), None):
             deliver({"destination": "mail"}, event, destinations_dir=folder)
-    finally:
-        server.stop()
     failed, test = (
         email.message_from_bytes(e.content, policy=email.policy.default) for e in received
     )
     assert received[0].rcpt_tos == ["ops@example.com"]
     assert (failed["Subject"], test["Subject"]) == ("Job team/report failed", "Test notification")
-    assert "&lt;b&gt;café" in failed.get_body(["html"]).get_content()
+    assert failed.get_content_type() == "text/plain"
+    assert "<b>café</b>" in failed.get_content()
 
 
 def test_an_unusable_destination_is_reported(store, monkeypatch):

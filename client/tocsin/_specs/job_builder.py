@@ -137,11 +137,19 @@ def _http_payload(options: Mapping[str, Any]) -> bytes:
     """The request of --url; a fault is told of the option that has it."""
     body: str | None = options["body"]
     method = options["method"] or ("POST" if body is not None else "GET")
+    timeout = options["request_timeout"]
     try:
         return HttpPayload(
-            url=options["url"], method=method.upper(), headers=options["headers"], body=body
+            url=options["url"],
+            method=method.upper(),
+            headers=options["headers"],
+            body=body,
+            secret_headers=options["secret_headers"],
+            timeout_s=None if timeout is None else timeout.total_seconds(),
+            redirects_max=options["redirects_max"] or 0,
         ).to_json_bytes()
     except HttpPayloadError as error:
         part, _, told = str(error).partition(": ")
-        option = "header" if part.startswith("headers") else part
-        raise SpecError(f"--{option}: {told}") from error
+        key = "request_timeout" if part == "timeout_s" else part.partition(".")[0]
+        flag = next(field.flag for field in FIELDS if field.key == key)
+        raise SpecError(f"{flag}: {told}") from error

@@ -153,6 +153,27 @@ WORK_FIELDS = (
         "headers", Pairs("NAME=VALUE"), "Request header for --url.", requires="url", option="header"
     ),
     Field("body", Text("TEXT"), "Request body for --url.", requires="url"),
+    Field(
+        "secret_headers",
+        Pairs("NAME=SECRET"),
+        "Request header for --url, set to a secret that the worker holds.",
+        requires="url",
+        option="secret_header",
+    ),
+    Field(
+        "request_timeout",
+        DURATION,
+        "Time limit for the request to --url.",
+        default="the attempt timeout",
+        requires="url",
+    ),
+    Field(
+        "redirects_max",
+        Number(0, 10),
+        "Redirects to follow from --url.",
+        default="0",
+        requires="url",
+    ),
     Field("handler", Text("NAME"), "Name of a handler in your own worker.", completes="handlers"),
     Field(
         "payload",

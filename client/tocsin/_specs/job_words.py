@@ -110,7 +110,7 @@ def _reduced(request: Any) -> Any:
     """An HTTP request without what it would be anyhow."""
     if not isinstance(request, dict):
         return request
-    usual = json.loads(HttpPayload(url="http://x").to_json_bytes())
+    usual = json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())
     return {key: value for key, value in request.items() if usual.get(key, ...) != value}
 
 

@@ -180,6 +180,12 @@ def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext
 @click.option(
     "--allow-commands", is_flag=True, help="Run the commands of subscriptions on this machine."
 )
+@click.option(
+    "--pass-env",
+    multiple=True,
+    metavar="NAME",
+    help="Also pass this variable of the worker to commands; * is a wildcard.  [repeatable]",
+)
 @worker_options("notifications", "Maximum concurrent deliveries.")
 @secrets_dir_option
 @click.option(
@@ -216,10 +222,11 @@ def notify(settings: Settings, /, **options: Any) -> None:
             secrets=secrets,
             allow_commands=options["allow_commands"],
             destinations_dir=options["destinations_dir"],
+            pass_env=options["pass_env"],
             **arguments,
         )
     except ValueError as error:
-        raise click.UsageError(f"--secret: {error}") from None
+        raise click.UsageError(str(error)) from None
     reap_orphans()
     sender.run()
 

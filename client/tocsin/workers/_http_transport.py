@@ -181,6 +181,7 @@ class Transport(httpcore.NetworkBackend):
         stream = httpcore.SyncBackend().connect_tcp(address, port, max(0.001, timeout_s))
         try:
             connected: socket.socket = stream.get_extra_info("socket")
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if not policy.allows(peer := connected.getpeername()[0]):
                 raise AddressRefused(
                     f"the connection to {address} reached {peer}, which is blocked"

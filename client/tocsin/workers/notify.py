@@ -30,6 +30,7 @@ from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import HANDLER, QUEUE, NotifyPayload, NotifyPayloadError, Webhook
 from tocsin.workers.secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers.shell import run_shell
+from tocsin.workers.shell_environment import ShellPolicy
 from tocsin.workers.shell_payload import ShellPayload
 
 __all__ = ["VERSION", "body_of", "create_notify_worker"]
@@ -60,6 +61,7 @@ def create_notify_worker(
     proxy: Proxy | None = None,
     secrets_dir: str | Path | None = None,
     destinations_dir: str | Path | None = None,
+    pass_env: Sequence[str] = (),
 ) -> Worker:
     """A worker whose one handler, `notify`, delivers notifications. Other arguments as for Worker.
 
@@ -73,6 +75,7 @@ def create_notify_worker(
         proxy: for webhooks; None: connect directly.
         secrets_dir: holds signing secrets, URLs and header values, as `<namespace>/<name>`.
         destinations_dir: holds Apprise URLs, as `<namespace>/<name>`.
+        pass_env: further variables of this process that commands get; `*` is a wildcard.
 
     Raises:
         ValueError: a secret is too short, is not base64 after `whsec_`, or needs a namespace.
@@ -89,6 +92,7 @@ def create_notify_worker(
                 f"secret {name}: with authentication, a secret belongs to one namespace; "
                 f"name it NAMESPACE/{name}"
             )
+    shell = ShellPolicy(pass_env=pass_env)
     signing = Secrets(secrets_dir, known)
     sendable = Secrets(secrets_dir)  # without `secrets`, which must never leave this process
     destinations = None if destinations_dir is None else Destinations(destinations_dir)
@@ -114,7 +118,7 @@ def create_notify_worker(
                     "commands are disabled on this sender: start it with --allow-commands",
                     kind="commands-refused",
                 )
-            return _run(context, target.command, body)
+            return _run(context, target.command, body, shell)
         hook = target.webhook
         request = HttpPayload(
             url=hook.url or _secret_url(context, hook.url_secret, sendable),
@@ -213,7 +217,9 @@ def _signed(
         raise invalid_secret(hook.secret, f"cannot sign: {error}") from None
 
 
-def _run(context: Context, command: Sequence[str], body: bytes) -> dict[str, Any]:
+def _run(
+    context: Context, command: Sequence[str], body: bytes, policy: ShellPolicy
+) -> dict[str, Any]:
     value = json.loads(body)
     env = {
         "TOCSIN_EVENT": value["event"],
@@ -221,7 +227,7 @@ def _run(context: Context, command: Sequence[str], body: bytes) -> dict[str, Any
         "TOCSIN_EVENT_RUN": value.get("run") or "",
     }
     line = f"exec {shlex.join(command)}"
-    return run_shell(context, ShellPayload(line, env=env, stdin=body.decode()))
+    return run_shell(context, ShellPayload(line, env=env, stdin=body.decode()), policy=policy)
 
 
 def _shown(time_: datetime | None) -> str | None:

@@ -1,0 +1,32 @@
+"""An SMTP server on loopback."""
+
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+from aiosmtpd.controller import Controller
+
+from tocsin_node.ports import free_ports
+
+
+@contextmanager
+def mailbox():
+    """Yields the server's Apprise URL and the list of envelopes that it receives."""
+    received = []
+
+    async def accept(server, session, envelope):
+        received.append(envelope)
+        return "250 OK"
+
+    (port,) = free_ports(1)
+    server = Controller(
+        SimpleNamespace(handle_DATA=accept),
+        "127.0.0.1",
+        port,
+        ready_timeout=30,
+        server_hostname="localhost",
+    )
+    server.start()
+    try:
+        yield f"mailto://127.0.0.1:{port}", received
+    finally:
+        server.stop()
