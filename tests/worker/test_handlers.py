@@ -152,7 +152,7 @@ import sys
 from tests.worker import process_handlers
 from tocsin.worker import _process
 from tocsin.worker._attempt import Retry, _ProcessCall
-from tocsin.worker._session import boottime
+from tocsin._platform.clock import boottime
 from tocsin.context import Control
 from tocsin.testing import run_handler
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from tocsin import _convert
 from tocsin._convert.run import wire_details
+from tocsin._platform.clock import boottime
 from tocsin.context import Context, Control, enter, partly
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
@@ -29,7 +30,7 @@ from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Key
-from tocsin.worker._session import Ended, Item, Report, boottime, wire_lease
+from tocsin.worker._session import Ended, Item, Report, wire_lease
 from tocsin.worker._text import encodable, loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
-import functools
 import logging
 import time
 from collections import deque
@@ -22,6 +21,7 @@ from itertools import compress
 from typing import Protocol
 
 from tocsin import _convert
+from tocsin._platform.clock import boottime
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken
 from tocsin._transport.retry import Failure
 from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
@@ -54,10 +54,6 @@ GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is 
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # bytes: the result of an attempt that succeeded
 Ended = tuple[Lease, Report]
-
-
-# Seconds that also pass while the process is stopped or the machine sleeps.
-boottime: Callable[[], float] = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 
 class Attempt(Protocol):

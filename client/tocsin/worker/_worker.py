@@ -25,6 +25,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
 
+from tocsin._platform.clock import boottime
 from tocsin._transport.channel import Pool, quiet_poller, resolve
 from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints
@@ -41,7 +42,7 @@ from tocsin.worker._attempt import (
     Setting,
 )
 from tocsin.worker._executor import Handover, Runner
-from tocsin.worker._session import Ended, Identity, Session, boottime
+from tocsin.worker._session import Ended, Identity, Session
 from tocsin.worker._threads import ThreadRunner
 
 __all__ = ["Retry", "Worker"]

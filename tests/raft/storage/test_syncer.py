@@ -85,14 +85,14 @@ def test_the_helper_ignores_the_terminal_and_ends_with_its_node(tmp_path):
 def test_the_helper_imports_no_pickle():
     code = (
         "import runpy, sys, socket, os\n"
-        "a, b = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)\n"
+        "a, b = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)\n"
         "os.dup2(a.fileno(), 0); b.close()\n"
         "runpy.run_path(sys.argv[1], run_name='__main__')\n"
         "print(sorted(m for m in sys.modules if 'pickle' in m))\n"
     )
     helper = str(syncer_module._HELPER)
     found = subprocess.run(
-        [sys.executable, "-I", "-S", "-c", code, helper],
+        [sys.executable, "-I", "-S", "-c", code, helper, syncer_module.files.__file__],
         capture_output=True, check=True, timeout=20, text=True,
     )  # fmt: skip
     assert found.stdout.strip() == "[]"

@@ -1,25 +1,28 @@
 """The process that waits for the disk, so that the node's loop does not.
 
-Run by path, in isolated mode, with one end of a SOCK_SEQPACKET pair as standard input. Each message
+Run by path, in isolated mode, with one end of a socket pair as standard input. Each message
 and each answer is one byte:
 
     D   with two descriptors attached: from now on sync this file, and once its folder
     S   sync; answered by 0 when everything written before is durable, else by the errno
 
-It ends when the node closes its end, or dies, perhaps with an answer unread. Imports nothing of the
-project.
+It ends when the node closes its end, or dies, perhaps with an answer unread. Its last argument is
+the path of tocsin/_platform/files.py, the only part of the project that it loads.
 """
 
 import contextlib
 import os
+import runpy
 import signal
 import socket
+import sys
 
 
 def main() -> None:
     # A terminal's signals go to the whole group; the node decides when this process ends.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    platform = runpy.run_path(sys.argv[-1])
     link = socket.socket(fileno=0)
     file = folder = -1
     while True:
@@ -33,9 +36,9 @@ def main() -> None:
             file, folder = descriptors
             continue
         try:
-            os.fdatasync(file)
+            platform["datasync"](file)
             if folder >= 0:
-                os.fsync(folder)
+                platform["sync"](folder)
                 os.close(folder)
                 folder = -1
         except OSError as error:

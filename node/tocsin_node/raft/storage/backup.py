@@ -14,8 +14,9 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
+from tocsin._platform.files import sync_folder
 from tocsin_node.raft.errors import WrongDataDir
-from tocsin_node.raft.storage.datadir import DataDir, sync_folder
+from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.journal import Base, Journal
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore

@@ -8,7 +8,6 @@ folder is noticed (it may have forgotten entries and votes that others rely on),
 
 from __future__ import annotations
 
-import fcntl
 import json
 import logging
 import os
@@ -19,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tocsin._platform.files import lock, sync, sync_folder
 from tocsin_node.raft.errors import DataDirInUse, WrongDataDir, recovery_advice
 from tocsin_node.raft.storage.journal import is_untouched
 
@@ -118,7 +118,7 @@ class DataDir:
             raise WrongDataDir(f"data folder {path} cannot be used: {error.strerror}") from error
         try:
             try:
-                fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock(lock_fd, wait=False)
             except BlockingIOError:
                 raise DataDirInUse(
                     f"data folder {path} is held by another node process;"
@@ -332,17 +332,8 @@ def write_durably(file: Path, content: bytes) -> None:
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         os.write(fd, content)
-        os.fsync(fd)
+        sync(fd)
     finally:
         os.close(fd)
     temporary.replace(file)
     sync_folder(file.parent)
-
-
-def sync_folder(path: Path) -> None:
-    """Makes names created, renamed or removed in a folder durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

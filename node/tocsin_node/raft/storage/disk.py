@@ -3,9 +3,10 @@ replaced by tests, which lose, tear and fill what a real disk only rarely does."
 
 from __future__ import annotations
 
-import errno
 import os
 from pathlib import Path
+
+from tocsin._platform import files
 
 
 class Disk:
@@ -34,11 +35,7 @@ class Disk:
 
     def allocate(self, fd: int, size_bytes: int) -> None:
         """Gives a file its blocks in advance, reading as zeros, where the file system can."""
-        try:
-            os.posix_fallocate(fd, 0, size_bytes)
-        except OSError as error:
-            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
-                raise
+        files.allocate(fd, size_bytes)
 
     def size(self, fd: int) -> int:
         return os.fstat(fd).st_size
@@ -58,10 +55,10 @@ class Disk:
         os.ftruncate(fd, size_bytes)
 
     def datasync(self, fd: int) -> None:
-        os.fdatasync(fd)
+        files.datasync(fd)
 
     def sync(self, fd: int) -> None:
-        os.fsync(fd)
+        files.sync(fd)
 
     def close(self, fd: int) -> None:
         os.close(fd)
@@ -75,11 +72,7 @@ class Disk:
 
     def sync_folder(self, path: Path) -> None:
         """Makes names created, renamed or removed in a folder durable."""
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        files.sync_folder(path)
 
     def free_bytes(self, path: Path) -> int:
         """Room left for this process on the file system that holds a path."""

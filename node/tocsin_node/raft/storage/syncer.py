@@ -16,6 +16,7 @@ import sys
 from pathlib import Path
 from typing import Protocol
 
+from tocsin._platform import files
 from tocsin_node.raft.errors import JournalFailed
 
 _HELPER = Path(__file__).with_name("_sync_helper.py")
@@ -48,10 +49,10 @@ class ProcessSyncer:
     """Syncs through a helper process."""
 
     def __init__(self) -> None:
-        self._link, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._link, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", str(_HELPER)], stdin=theirs.fileno()
+                [sys.executable, "-I", "-S", str(_HELPER), files.__file__], stdin=theirs.fileno()
             )
         except OSError as error:
             self._link.close()
