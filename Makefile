@@ -104,7 +104,7 @@ else ifdef RAFT
 else
 	@mkdir -p build
 # The table comes at the end, whatever the random tests find.
-	@echo 'first random histories and requests: about 15 minutes; then drills: about 40'
+	@echo 'first random histories and requests: about 15 minutes; random workloads: about 10; then drills: about 40'
 	@set -x; failed=; \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
@@ -112,6 +112,7 @@ else
 	  tests/schedule/test_zone.py tests/api/test_bad_input.py $(SIDE_BY_SIDE) --dist worksteal $(ARGS) || failed=1; \
 	TOCSIN_COMMAND_REPEATS=20 $(BIN)/python -m pytest tests/supervisor/test_like_cron.py -q || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -k damage -s || failed=1; \
+	$(BIN)/python -m pytest tests/chaos/test_shapes.py -s || failed=1; \
 	$(BIN)/tocsin verify --all --seeds $${SEEDS:-3} --at-once $(or $(filter-out 0,$(JOBS)),$(if $(JOBS),1,2)) \
 	  --json build/chaos.json --html build/chaos.html || failed=1; \
 	{ set +x; } 2>/dev/null; [ -z "$$failed" ] || { echo 'something was broken: see above' >&2; exit 1; }
