@@ -15,11 +15,12 @@ cluster_id: local           # nodes reject peers and data directories with a dif
 #   raft: traffic between nodes
 #   api:  gRPC for clients and workers, which can connect to any node
 #   http: Prometheus metrics at /metrics (optional)
+#   web:  the dashboard and the HTTP API (optional)
 # Addresses beyond loopback need TLS and tokens. `tocsin cluster init` writes the files for that.
 nodes:
-  - {id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103"}
-  - {id: n2, raft: "127.0.0.1:7201", api: "127.0.0.1:7202", http: "127.0.0.1:7203"}
-  - {id: n3, raft: "127.0.0.1:7301", api: "127.0.0.1:7302", http: "127.0.0.1:7303"}
+  - {id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103", web: "127.0.0.1:7104"}
+  - {id: n2, raft: "127.0.0.1:7201", api: "127.0.0.1:7202", http: "127.0.0.1:7203", web: "127.0.0.1:7204"}
+  - {id: n3, raft: "127.0.0.1:7301", api: "127.0.0.1:7302", http: "127.0.0.1:7303", web: "127.0.0.1:7304"}
 
 # Each node stores its log, snapshots and votes in data_dir/<id>. A relative path is relative to
 # this file. A node that loses its directory must rejoin: see docs/operations/recovery.md.

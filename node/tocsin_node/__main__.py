@@ -17,21 +17,21 @@ import argparse
 import asyncio
 import contextlib
 import dataclasses
-import json
 import logging
 import os
 import signal
 import sys
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import NoReturn
 
 from tocsin_node import gc_tuning
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
+from tocsin_node.log_format import log_to_stderr
 from tocsin_node.loop_monitor import LoopMonitor
 from tocsin_node.raft.engine import Engine, RaftError, StartRefused
 from tocsin_node.server import Server
+from tocsin_node.web_process import WebProcess
 
 EXIT_OK = 0
 EXIT_NOT_STARTED = 1
@@ -56,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _refuse(error, EXIT_USAGE)
     if flags.data_dir:
         config = dataclasses.replace(config, data_dir=Path(flags.data_dir).absolute())
-    _log_to_stderr(flags.log_level or config.log.level, config.log.format)
+    log_to_stderr(flags.log_level or config.log.level, config.log.format)
     try:
         return asyncio.run(_run(config, flags.node, rejoin=flags.rejoin))
     except (StartRefused, RaftError) as error:
@@ -78,7 +78,11 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     collecting = asyncio.create_task(
         gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads)
     )
-    addresses = f"api {node.api_address} raft {node.raft_address} pid {os.getpid()}"
+    web = WebProcess(config, node_id)
+    server.group.replica.alarms.add("web", web.alarms)
+    supervising = asyncio.create_task(web.supervise())
+    dashboard = f" web {node.web_url}" if node.web_address else ""
+    addresses = f"api {node.api_address} raft {node.raft_address}{dashboard} pid {os.getpid()}"
     fault = await _first_contact(server.group.engine)
     said = f"node {node.id} ready: {addresses}"
     if fault:
@@ -91,7 +95,9 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     log.info("node %s is stopping", node_id)
     collecting.cancel()
     monitoring.cancel()
+    supervising.cancel()
     await server.stop()
+    await asyncio.wait([supervising])
     return EXIT_OK
 
 
@@ -154,48 +160,6 @@ def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--log-level", choices=LEVELS, help="override the cluster file's log.level")
     return parser.parse_args(argv)
-
-
-# ---- logging
-
-
-def _log_to_stderr(level: str, form: str) -> None:
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Json() if form == "json" else _Text())
-    root = logging.getLogger()
-    root.handlers[:] = [handler]
-    root.setLevel(level.upper())
-    logging.captureWarnings(True)
-
-
-class _Text(logging.Formatter):
-    """2026-11-29T07:00:00.123Z info tocsin_node.server: ..."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        line = f"{_time(record)} {record.levelname.lower()} {record.name}: {record.getMessage()}"
-        if record.exc_info:
-            line = f"{line}\n{self.formatException(record.exc_info)}"
-        return line
-
-
-class _Json(logging.Formatter):
-    """One object per line."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        said = {
-            "time": _time(record),
-            "level": record.levelname.lower(),
-            "logger": record.name,
-            "message": record.getMessage(),
-        }
-        if record.exc_info:
-            said["exception"] = self.formatException(record.exc_info)
-        return json.dumps(said, ensure_ascii=True)
-
-
-def _time(record: logging.LogRecord) -> str:
-    instant = datetime.fromtimestamp(record.created, UTC)
-    return instant.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ LOOPBACK = (
     "a loopback address (127.0.0.0/8, ::1 or localhost) unless auth is enabled; "
     "see tocsin cluster init"
 )
-LISTENERS = ("raft", "api", "http")
+LISTENERS = ("raft", "api", "http", "web")
 
 # A profile is a pair of timings that fit each other; either value may still be given by itself.
 PROFILES: Mapping[str, Mapping[str, Tree]] = {
@@ -213,6 +213,14 @@ def _listen(value: object) -> str | dict[str, str]:
         raise ValueError(_expected(value, expected)) from None
 
 
+def _host_names(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(
+        isinstance(name, str) and _HOST_NAME.fullmatch(name) for name in value
+    ):
+        raise ValueError(_expected(value, "a list of host names without a scheme or port"))
+    return tuple(name.lower() for name in value)
+
+
 def _hashes(value: object) -> tuple[str, ...]:
     # The value is never quoted: it may be a token that was pasted in place of its hash.
     if not isinstance(value, list):
@@ -269,6 +277,11 @@ class NodeConfig(_Section):
         alias="http",
         description="Address that serves `/metrics`. Without it, no metrics are collected.",
     )
+    web_address: Address | None = Field(
+        default=None,
+        alias="web",
+        description="Address of the dashboard and the HTTP API. It uses TLS beyond loopback.",
+    )
     listen: Annotated[str | dict[str, str], BeforeValidator(_listen)] | None = Field(
         default=None,
         description="Local IP address to listen on, or `host:port` for each listener, such as "
@@ -281,6 +294,14 @@ class NodeConfig(_Section):
         """The address of each configured listener, as others dial it."""
         addresses = {key: getattr(self, f"{key}_address") for key in LISTENERS}
         return {key: address for key, address in addresses.items() if address is not None}
+
+    @property
+    def web_url(self) -> str:
+        """Empty without a web address."""
+        if self.web_address is None:
+            return ""
+        is_local = is_loopback(self.web_address) and is_loopback(self.listen_address("web"))
+        return f"{'http' if is_local else 'https'}://{self.web_address}"
 
     def listen_address(self, listener: str) -> str:
         """The local address of a configured listener.
@@ -514,6 +535,24 @@ class LogConfig(_Section):
     format: Literal["text", "json"] = Field(default="text", description="Format of log lines.")
 
 
+class WebConfig(_Section):
+    """The dashboard and HTTP API of the nodes that have a `web` address."""
+
+    hosts: Annotated[tuple[str, ...], BeforeValidator(_host_names)] | None = Field(
+        default=None,
+        description="Additional host names that browsers use, such as a load balancer's. "
+        "Requires `auth`.",
+    )
+    cert: str | None = Field(
+        default=None,
+        description="PEM certificate chain for browsers, relative to this file. By default they "
+        "get the node's certificate.",
+    )
+    key: str | None = Field(
+        default=None, description="Private key for `web.cert`, if it is not in that file."
+    )
+
+
 # ---- the whole
 
 
@@ -537,6 +576,7 @@ class Config:
     limits: LimitsConfig
     log: LogConfig
     auth: AuthConfig | None = None
+    web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -585,6 +625,10 @@ class Config:
     def raft_addresses(self) -> dict[str, str]:
         """Raft addresses by node id, this node among them."""
         return {node.id: node.raft_address for node in self.nodes}
+
+    def web_urls(self) -> dict[str, str]:
+        """Web URLs by node id, for the nodes that have one."""
+        return {node.id: node.web_url for node in self.nodes if node.web_address}
 
     def api_addresses(self) -> dict[str, str]:
         """API addresses by node id."""
@@ -656,6 +700,11 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         # Otherwise each host would create its own CA, and no two nodes would trust each other.
         expected = "the certificate folder, which auth requires; see tocsin cluster init"
         faults.append(Fault("raft.certs", _expected(None, expected)))
+    web = _section(tree, "web", WebConfig, faults)
+    if web.hosts and "auth" not in tree:
+        faults.append(Fault("web.hosts", "requires auth; see tocsin cluster init"))
+    if web.key and not web.cert:
+        faults.append(Fault("web.key", "requires web.cert"))
     _check_raft(raft, faults)
     if retry.initial_ms > retry.max_ms:
         faults.append(
@@ -678,6 +727,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         limits=limits,
         log=log,
         auth=auth,
+        web=web,
     )
 
 
@@ -688,6 +738,7 @@ SECTIONS: Mapping[str, type[_Section]] = {
     "retry": RetryConfig,
     "limits": LimitsConfig,
     "log": LogConfig,
+    "web": WebConfig,
 }
 REQUIRED_KEYS = {
     "version": f"Version of the file format. Must be {SCHEMA_VERSION}.",

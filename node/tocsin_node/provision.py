@@ -164,8 +164,8 @@ def _nodes(members: Sequence[str]) -> list[dict[str, str]]:
             host = where.removeprefix("[").removesuffix("]")
             port = FIRST_PORT + PORT_STEP * on_host[host]
         on_host[host] += 1
-        raft, api, http = (join_address(host, port + offset) for offset in range(3))
-        nodes.append({"id": node_id, "raft": raft, "api": api, "http": http})
+        raft, api, http, web = (join_address(host, port + offset) for offset in range(4))
+        nodes.append({"id": node_id, "raft": raft, "api": api, "http": http, "web": web})
     return nodes
 
 
@@ -207,6 +207,7 @@ def _write_folder(folder: Path, config: Config, text: str, token: str, days: int
 
 def _write_credentials(path: Path, config: Config, ca_folder: Path, token: str) -> None:
     ca = (ca_folder / certs.CA_CERT).read_text()
+    web = tuple(config.web_urls().values())
     credentials.write(
-        path, credentials.Credentials(config.cluster_id, config.api_addresses(), ca, token)
+        path, credentials.Credentials(config.cluster_id, config.api_addresses(), ca, token, web)
     )

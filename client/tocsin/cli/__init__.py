@@ -53,6 +53,7 @@ _COMMANDS = {
     "certs": ("certs", "Create and renew TLS certificates for the nodes."),
     "up": ("node", "Start all nodes of a cluster file on this machine."),
     "node": ("node", "Run one node of a cluster file."),
+    "web": ("web", "Serve the dashboard and the HTTP API."),
     "completion": ("completion", "Print a shell completion script."),
     "demo": ("demo", "Demonstrate failover on a temporary cluster."),
     "verify": ("verify", "Inject faults and check Tocsin's guarantees."),

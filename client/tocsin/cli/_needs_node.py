@@ -11,10 +11,13 @@ _MODULES = (
     "tocsin_node",
     "cryptography",
     "grpc_health",
+    "jinja2",
     "msgspec",
     "prometheus_client",
     "pydantic",
     "pysyncobj",
+    "starlette",
+    "uvicorn",
 )
 
 

@@ -29,8 +29,8 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     """Write a certificate authority, an admin credential and one folder per node into FOLDER.
 
     The cluster is named after FOLDER. HOST is a name or an IP address at which nodes and clients
-    reach the node. A node uses PORT (default 7101) for Raft, the next port for the API and the one
-    after that for metrics. No host is contacted, and no file is overwritten.
+    reach the node. A node uses PORT (default 7101) for Raft, and the next three ports for the API,
+    metrics and the dashboard. No host is contacted, and no file is overwritten.
 
     \b
     Examples:
@@ -65,3 +65,4 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
         f"  export TOCSIN_CREDENTIALS={quote(str(folder.absolute() / provision.ADMIN_FILE))}"
     )
     click.echo("  tocsin cluster status")
+    click.echo("  tocsin web  # prints a login link for the dashboard")

@@ -1,0 +1,41 @@
+"""The web process of a node; see `tocsin_node.web_process`. It ends when its stdin closes."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import signal
+import sys
+from pathlib import Path
+
+from tocsin_node.certs import CertificateError
+from tocsin_node.config import ConfigError, UnknownNode, load
+from tocsin_node.log_format import log_to_stderr
+from tocsin_node.web.serving import StartError, run
+from tocsin_node.web.settings import Settings
+
+
+def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
+    try:
+        config = dataclasses.replace(load(path), data_dir=Path(data_dir))
+        log_to_stderr(log_level, config.log.format)
+        asyncio.run(run(Settings.of_node(config, node_id), _report_ready))
+    except (ConfigError, UnknownNode, CertificateError, StartError) as error:
+        print(" ".join(str(error).split()), flush=True)
+        return 1
+    return 0
+
+
+def _report_ready(app: object) -> None:
+    loop = asyncio.get_running_loop()
+
+    def stop() -> None:
+        loop.remove_reader(sys.stdin)
+        signal.raise_signal(signal.SIGTERM)
+
+    loop.add_reader(sys.stdin, stop)
+    print(flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

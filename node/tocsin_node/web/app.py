@@ -1,0 +1,52 @@
+"""Builds the web application. Handlers find `settings`, `backend` and `links` in `app.state`."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.middleware import Middleware
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+
+from tocsin.errors import ApiError
+from tocsin_node.web import pages, sessions
+from tocsin_node.web.backend import Backend
+from tocsin_node.web.errors import error_response
+from tocsin_node.web.guards import Guards
+from tocsin_node.web.settings import Settings
+
+
+def create_app(settings: Settings) -> Starlette:
+    app = Starlette(
+        routes=[
+            Route("/healthz", _health),
+            *sessions.ROUTES,
+            *pages.ROUTES,
+        ],
+        middleware=[Middleware(Guards, hosts=settings.hosts)],
+        exception_handlers={ApiError: _failed, HTTPException: _failed},
+        lifespan=_lifespan,
+    )
+    app.state.settings = settings
+    app.state.backend = Backend(settings)
+    app.state.links = sessions.LoginLinks()
+    return app
+
+
+@contextlib.asynccontextmanager
+async def _lifespan(app: Starlette) -> AsyncIterator[None]:
+    async with contextlib.aclosing(app.state.backend):
+        yield
+
+
+async def _health(request: Request) -> Response:
+    return PlainTextResponse("ok\n")
+
+
+async def _failed(request: Request, error: Exception) -> Response:
+    assert isinstance(error, ApiError | HTTPException)
+    return error_response(error)

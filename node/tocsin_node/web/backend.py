@@ -1,0 +1,147 @@
+"""Calls the cluster on behalf of a user. The web process has no token of its own.
+
+All users share the connections, and a limit on calls in flight, because every call takes time on a
+node's Raft loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import random
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from contextvars import ContextVar
+from typing import Any, cast
+
+from google.protobuf.descriptor import Descriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from tocsin._transport.channel import Nodes, Pool, Stubs, open_channel
+from tocsin.errors import Overloaded
+from tocsin_node.web.settings import Settings
+
+CALLS_MAX = 16
+TIMEOUT_S = 10.0
+
+_token: ContextVar[str] = ContextVar("token")
+
+
+class Backend:
+    """The cluster's API. The type of a request selects its method. Failures raise ApiError."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._leader = _SharedPool(settings)
+        self._followers = _FollowerPool(settings)
+        self._slots = asyncio.Semaphore(CALLS_MAX)
+
+    @property
+    def nodes(self) -> dict[str, str]:
+        return self._leader.nodes
+
+    async def call(
+        self, token: str, request: Message, *, within: float = TIMEOUT_S, node: str | None = None
+    ) -> Any:
+        """Makes a unary call, with retries. A request with `stale_ok` goes to a follower."""
+        stale_ok = node is None and getattr(request, "stale_ok", False)
+        pool = self._followers if stale_ok else self._leader
+        async with self._slot():
+            with _acting_as(token):
+                method = _method(request.DESCRIPTOR)
+                return await pool.call(method, request, within=within, node=node)
+
+    async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any, None]:
+        """Reads a watch, reopening it with `request()` when it breaks.
+
+        It counts as a call in flight until its first message.
+        """
+        opened = self._followers.stream(_method(request().DESCRIPTOR), request, within=TIMEOUT_S)
+        slot: contextlib.AbstractAsyncContextManager[None] = self._slot()
+        async with contextlib.aclosing(cast("AsyncGenerator[Any, None]", opened)) as messages:
+            while True:
+                async with slot:
+                    with _acting_as(token):
+                        message = await anext(messages)
+                slot = contextlib.nullcontext()
+                yield message
+
+    async def aclose(self) -> None:
+        await self._leader.close()
+        await self._followers.close()
+
+    @contextlib.asynccontextmanager
+    async def _slot(self) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                await self._slots.acquire()
+        except TimeoutError:
+            raise Overloaded("the web server is busy; retry later", reason="OVERLOADED") from None
+        try:
+            yield
+        finally:
+            self._slots.release()
+
+
+class _SharedPool(Pool):
+    """A pool whose calls carry the current user's token."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id))
+        self.tells = False
+        self._read_ca = settings.ca
+
+    def _open(self, address: str) -> Any:
+        return open_channel(address, self._read_ca() if self._read_ca else None)
+
+    def _metadata(self) -> tuple[tuple[str, str], ...]:
+        token = _token.get()
+        return super()._metadata() + ((("authorization", f"Bearer {token}"),) if token else ())
+
+    def _first_sent(self, request: object) -> tuple[tuple[str, str], ...]:
+        return ()  # Different users may choose the same request id.
+
+
+class _FollowerPool(_SharedPool):
+    """Stays with one follower, so that successive reads do not go back in time."""
+
+    _follower = ""
+
+    def pick(self, avoid: str | None = None) -> str:
+        followers = [
+            node
+            for node in self.nodes
+            if node not in (self.leader, avoid) and self._link(node).is_connected()
+        ]
+        if followers and self._follower not in followers:
+            self._follower = random.choice(followers)  # noqa: S311 - only spreads the load
+        return self._follower if followers else super().pick(avoid)
+
+
+@contextlib.contextmanager
+def _acting_as(token: str) -> Iterator[None]:
+    previous = _token.set(token)
+    try:
+        yield
+    finally:
+        _token.reset(previous)
+
+
+@functools.cache
+def _method(request: Descriptor) -> Callable[[Stubs], Any]:
+    (method,) = (
+        method
+        for service in request.file.services_by_name.values()
+        for method in service.methods
+        if method.input_type is request
+    )
+
+    def bind(stubs: Stubs) -> Any:
+        channel: Any = stubs.channel
+        return (channel.unary_stream if method.server_streaming else channel.unary_unary)(
+            f"/{method.containing_service.full_name}/{method.name}",
+            request_serializer=lambda message: message.SerializeToString(),
+            response_deserializer=GetMessageClass(method.output_type).FromString,
+        )
+
+    return bind

@@ -1,0 +1,109 @@
+"""Checks that every request passes, so that another website cannot act through a user's browser."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from starlette.datastructures import MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from tocsin._transport.addresses import is_loopback, join_address
+from tocsin._transport.credentials import SERVER_NAME
+from tocsin_node.web.errors import error_response
+
+BODY_BYTES_MAX = 6 * 1024 * 1024  # the largest gRPC message, in base64
+PAGE_HEADER = "X-Tocsin-Request"
+SAFE_METHODS = ("GET", "HEAD")
+
+_HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
+_RESPONSE_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"
+    ),
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Cache-Control": "no-store",
+}
+
+
+class Guards:
+    """Checks Host, Origin and Content-Type, and adds the security headers to responses."""
+
+    def __init__(self, app: ASGIApp, hosts: frozenset[str]) -> None:
+        self._app = app
+        self._hosts = hosts | {SERVER_NAME}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                headers = MutableHeaders(scope=message)
+                for name, value in _RESPONSE_HEADERS.items():
+                    headers.setdefault(name, value)
+            await send(message)
+
+        refusal = self._refusal(Request(scope)) if scope["type"] == "http" else None
+        app = error_response(refusal) if refusal else self._app
+        await app(scope, receive, send_with_headers)
+
+    def _refusal(self, request: Request) -> HTTPException | None:
+        if not _is_local(request) and _host(request) not in self._hosts:
+            return HTTPException(421, "unknown Host; add the name to web.hosts, or pass --host")
+        if request.headers.get("origin") not in (None, origin(request)):
+            return HTTPException(403, "cross-origin requests are not allowed")
+        media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+        if request.method == "POST" and media_type != "application/json":
+            return HTTPException(415, "a POST needs the header Content-Type: application/json")
+        return None
+
+
+def is_https(request: Request) -> bool:
+    """Whether the browser uses TLS. Beyond loopback it must, either to here or to a proxy."""
+    return request.scope["scheme"] == "https" or not _is_local(request)
+
+
+def origin(request: Request) -> str:
+    return f"{'https' if is_https(request) else 'http'}://{request.headers['host'].lower()}"
+
+
+def require_own_page(request: Request) -> None:
+    """Refuses a change that did not come from the dashboard's own script."""
+    headers = request.headers
+    if request.method != "POST" or "origin" not in headers or PAGE_HEADER not in headers:
+        raise HTTPException(403, f"a login session needs POST, Origin and {PAGE_HEADER}")
+
+
+async def read_body(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> bytes:
+    body = bytearray()
+    try:
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > limit_bytes:
+                raise HTTPException(413, f"the request body exceeds {limit_bytes} bytes")
+    except ClientDisconnect:
+        raise HTTPException(400, "the request body is incomplete") from None
+    return bytes(body)
+
+
+async def read_object(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> dict[str, Any]:
+    try:
+        document = json.loads(await read_body(request, limit_bytes))
+        json.dumps(document, ensure_ascii=False).encode()  # rejects lone surrogates
+    except (ValueError, RecursionError):
+        document = None
+    if not isinstance(document, dict):
+        raise HTTPException(400, "the request body must be a JSON object")
+    return document
+
+
+def _host(request: Request) -> str:
+    found = _HOST.fullmatch(request.headers.get("host", "").lower())
+    return (found[1] or found[2]) if found else ""
+
+
+def _is_local(request: Request) -> bool:
+    return is_loopback(join_address(_host(request), 0))

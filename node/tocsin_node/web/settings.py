@@ -1,0 +1,58 @@
+"""What a web process serves, and which cluster it calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from tocsin_node.config import Config
+from tocsin_node.reloading import NodeCertificates
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """The settings of one web process.
+
+    Attributes:
+        endpoints: API address by node id.
+        ca: returns the cluster's current CA bundle; None if the cluster has no `auth:`.
+        hosts: names accepted in the Host header, in addition to loopback.
+        browser_certificate: the certificate and key files that browsers are served.
+        config, node_id, certificates: of the node that started this process, if one did.
+    """
+
+    endpoints: Mapping[str, str]
+    listen: str
+    cluster_id: str | None = None
+    ca: Callable[[], bytes] | None = None
+    hosts: frozenset[str] = frozenset()
+    tls: bool = False
+    browser_certificate: tuple[Path, Path] | None = None
+    config: Config | None = None
+    node_id: str = ""
+    certificates: NodeCertificates | None = None
+
+    @property
+    def secured(self) -> bool:
+        return self.ca is not None
+
+    @classmethod
+    def of_node(cls, config: Config, node_id: str) -> Settings:
+        """Raises CertificateError if the node's certificates cannot be loaded."""
+        node, web, folder = config.node(node_id), config.web, config.path.parent
+        certificates = NodeCertificates(config, node_id) if config.auth else None
+        return cls(
+            endpoints=config.api_addresses(),
+            listen=node.listen_address("web"),
+            cluster_id=config.cluster_id,
+            ca=(lambda: certificates.current.pem.ca) if certificates else None,
+            hosts=frozenset((*config.hosts()[node_id], *(web.hosts or ()))),
+            tls=node.web_url.startswith("https:"),
+            browser_certificate=(
+                (folder / web.cert, folder / (web.key or web.cert)) if web.cert else None
+            ),
+            config=config,
+            node_id=node_id,
+            certificates=certificates,
+        )

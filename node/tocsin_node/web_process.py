@@ -1,0 +1,71 @@
+"""Starts a node's web process, and restarts it when it exits.
+
+Pages are not served in the node's process, where a slow one would delay Raft heartbeats. The child
+prints one line: empty once it listens, or else the reason why it cannot. Its failure raises an
+alarm but never stops the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+from asyncio.subprocess import PIPE
+from collections.abc import Iterator
+
+from tocsin_node.config import Config
+
+RESTART_MIN_S = 1.0
+RESTART_MAX_S = 60.0
+STOP_S = 3.0
+
+log = logging.getLogger(__name__)
+
+
+class WebProcess:
+    def __init__(self, config: Config, node_id: str) -> None:
+        self._node = config.node(node_id)
+        level = logging.getLevelName(log.getEffectiveLevel())
+        self._arguments = str(config.path), node_id, str(config.data_dir), level
+        self._problem = ""
+        self._pause_s = RESTART_MIN_S
+
+    def alarms(self) -> Iterator[str]:
+        if self._problem:
+            yield self._problem
+
+    async def supervise(self) -> None:
+        """Runs until cancelled. Returns at once if the node has no `web:` address."""
+        while self._node.web_address:
+            try:
+                reason = await self._run_once()
+            except OSError as error:
+                reason = str(error)
+            self._problem = f"the web process of node {self._node.id} is down: {reason}"
+            log.warning("%s; restarting it in %g s", self._problem, self._pause_s)
+            await asyncio.sleep(self._pause_s)
+            self._pause_s = min(RESTART_MAX_S, 2 * self._pause_s)
+
+    async def _run_once(self) -> str:
+        command = sys.executable, "-P", "-m", "tocsin_node.web", *self._arguments
+        child = await asyncio.create_subprocess_exec(
+            *command, stdin=PIPE, stdout=PIPE, start_new_session=True
+        )
+        assert child.stdin is not None
+        assert child.stdout is not None
+        try:
+            line = await child.stdout.readline()
+            if line == b"\n":
+                self._problem, self._pause_s = "", RESTART_MIN_S
+                log.info("dashboard at %s, pid %d", self._node.web_url, child.pid)
+            code = await child.wait()
+            return line.decode(errors="replace").strip() or f"exit code {code}"
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                child.terminate()
+                try:
+                    await asyncio.wait_for(child.wait(), STOP_S)
+                except TimeoutError:
+                    child.kill()
+            child.stdin.close()
