@@ -192,7 +192,7 @@ logs: {level: info}
     )
     assert found == [
         "logs: got an unknown key, expected one of version, cluster_id, nodes, data_dir, raft, "
-        "scheduler, leases, retry, limits, log, auth; did you mean log?",
+        "scheduler, leases, retry, limits, log, web, auth; did you mean log?",
         "version: got '2', expected 1",
         "cluster_id: got 'No', expected 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit",
         "nodes: got 4 nodes, expected 1, 3, 5 or 7: an even number tolerates no more failures than "
@@ -201,7 +201,7 @@ logs: {level: info}
         "localhost) unless auth is enabled; see tocsin cluster init",
         "nodes[1].api: got '127.0.0.1:70000', expected host:port with a port from 1 to 65535",
         "nodes[3].id: got nothing, expected a value",
-        "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http, listen; "
+        "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http, web, listen; "
         "did you mean http?",
         "nodes[1].id: got 'n1', already used by nodes[0].id; expected a unique id",
         "nodes[1].raft: got '127.0.0.1:7101', already used by nodes[0].raft; "
@@ -365,7 +365,7 @@ def test_text_never_turns_into_something_else() -> None:
     ("text", "fault"),
     [
         ("", "got nothing, expected the keys version, cluster_id, nodes, data_dir, raft, "
-         "scheduler, leases, retry, limits, log, auth"),
+         "scheduler, leases, retry, limits, log, web, auth"),
         ("version: 1\nversion: 1",
          "version: got the key again after line 1, expected it once"),
         ("a: !!int 5", "a: got the tag tag:yaml.org,2002:int, expected no tag; if this is text, "
@@ -440,10 +440,10 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
     ) == [
         "TOCSIN_NODES__0__API: got an unknown setting, expected TOCSIN_RAFT__..., "
         "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
-        "TOCSIN_LOG__...",
+        "TOCSIN_LOG__..., TOCSIN_WEB__...",
         "TOCSIN_RAFTT__PROFILE: got an unknown setting, expected TOCSIN_RAFT__..., "
         "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
-        "TOCSIN_LOG__...",
+        "TOCSIN_LOG__..., TOCSIN_WEB__...",
         "raft.profil: got an unknown key, expected one of profile, election_timeout, "
         "heartbeat_interval, max_clock_skew, certs, segment, snapshot_every, disk_reserve, "
         "disk_min_free, batch_operations, batch, first_index; did you mean profile?",
