@@ -202,9 +202,11 @@ class Cluster:
 
     async def until_workers(self, client: AsyncClient, count: int) -> None:
         async def all_there() -> bool:
+            for name in set(self.workers) & set(self.scratch.dead()):
+                raise RuntimeError(f"{name} exited: {self.scratch.tail(name)}")
             return len(await client.list_workers()) == count
 
-        await until(f"{count} workers", all_there)
+        await until(f"{count} workers", all_there, every_s=max(0.05, count / 1_000))
 
     async def until_drained(self, client: AsyncClient, runs: int, patience_s: float) -> float:
         """Waits until so many calls have begun and the leader has no active run; returns when."""

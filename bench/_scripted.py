@@ -18,7 +18,8 @@ RESULT = json.dumps({"run": "r" * 35, "note": NOTE}).encode()
 
 
 async def serve(
-    stream: SessionStream,
+    connect: Callable[[], SessionStream],
+    connecting: asyncio.Semaphore,
     hello: worker_pb2.Hello,
     traits: list[str],
     note: Callable[[str, int, float], None],
@@ -26,10 +27,14 @@ async def serve(
     """Reports each assignment at once, until cancelled. It does not follow a change of leader.
 
     Args:
+        connecting: bounds the handshakes in progress; gRPC cancels calls that queue for too long.
         note: called with the run, token and due time of each success.
     """
+    async with connecting:
+        stream = connect()
+        await stream.write(Frame(hello=hello))
+        await stream.read()
     outgoing: asyncio.Queue[Frame] = asyncio.Queue()
-    outgoing.put_nowait(Frame(hello=hello))
     outgoing.put_nowait(Frame(credit=worker_pb2.Credit(slots=hello.slots)))
 
     async def write() -> None:

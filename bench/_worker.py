@@ -46,8 +46,11 @@ def main() -> None:
     path = Path(file)
     plan = Plan(**json.loads(path.with_suffix(".plan").read_text()))
     path.write_bytes(bytes(8))
-    with path.open("r+b") as opened, mmap.mmap(opened.fileno(), 8) as shared:
-        count = memoryview(shared).cast("q")
+    with (
+        path.open("r+b") as opened,
+        mmap.mmap(opened.fileno(), 8) as shared,
+        memoryview(shared).cast("q") as count,
+    ):
 
         def note(run: str, token: int, due: datetime | float | None) -> None:
             notes.append((run, token, due, time.time()))
@@ -58,7 +61,6 @@ def main() -> None:
         else:
             worker = Worker(config, queues=plan.queues[0], slots=int(slots), worker_id=worker_id)
             _run_worker(worker, plan, note)
-        count.release()
     calls = [
         (run, token, due.timestamp() if isinstance(due, datetime) else due, began)
         for run, token, due, began in notes
@@ -85,6 +87,7 @@ def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
 
 async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, note: Note) -> None:
     pool, sessions = Pool(resolve(config)), []
+    connecting = asyncio.Semaphore(8)
     for number, queues in enumerate(plan.queues):
         hello = worker_pb2.Hello(
             worker_id=f"{worker_id}-{number}",
@@ -95,9 +98,10 @@ async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, not
             reads_groups=True,
             reads_columns=True,
         )
-        work = _scripted.serve(pool.session(plan.leader), hello, plan.traits, note)
+        work = _scripted.serve(
+            lambda: pool.session(plan.leader), connecting, hello, plan.traits, note
+        )
         sessions.append(asyncio.create_task(work))
-        await asyncio.sleep(0.002)
     serving = asyncio.gather(*sessions)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     with contextlib.suppress(asyncio.CancelledError):

@@ -117,7 +117,7 @@ class Dispatcher(LeaderLoop):
     def _on_leased(self, stage: RunProgress, names: Sequence[str]) -> None:
         assert stage.lease is not None, f"{names[0]} is leased without a lease"
         instance_id = stage.lease.instance_id
-        self.holders.add(instance_id, names, self._placement.specs_of(names))
+        self.holders.add(instance_id, names)
         self._placement.remove(names)
         if stage.cancel_requested and (session := self.sessions.get(instance_id)) is not None:
             for name in names:

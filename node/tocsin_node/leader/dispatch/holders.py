@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from tocsin_node.core.model import JobSpec
 from tocsin_node.replica import Replica
@@ -42,12 +42,12 @@ class Holders:
             if run is not None and run.lease is not None:
                 yield run.lease.worker_id, instance_id, len(held)
 
-    def add(self, instance_id: str, names: Sequence[str], specs: Iterable[JobSpec]) -> None:
-        holder_of = self._holder_of
+    def add(self, instance_id: str, names: Sequence[str]) -> None:
+        holder_of, runs = self._holder_of, self._replica.state.runs
         if not holder_of.keys().isdisjoint(names):
             self.remove([name for name in names if holder_of.get(name) != instance_id])
         holder_of.update(dict.fromkeys(names, instance_id))
-        self._held.setdefault(instance_id, {}).update(zip(names, specs, strict=True))
+        self._held.setdefault(instance_id, {}).update({name: runs[name].template for name in names})
 
     def remove(self, names: Sequence[str]) -> dict[str, dict[str, JobSpec]]:
         """Forgets those of the runs that were held, and returns them by instance id."""

@@ -40,7 +40,7 @@ SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, an
 # With this many ready runs there is enough for every worker, and longer turns save frames.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
-BACKLOG_TURN_RUNS = 20  # of one namespace
+BACKLOG_TURN_RUNS = 20  # of one namespace, and at least of one session
 
 
 @dataclass(slots=True, eq=False)
@@ -73,14 +73,6 @@ class Placement:
     def place_of(self, run: str) -> Place:
         ticket = self._tickets.get(run)
         return NOWHERE if ticket is None else ticket.place
-
-    def specs_of(self, names: Iterable[str]) -> list[JobSpec]:
-        """The definitions of runs. A ticket has it at hand if this leader has just granted it."""
-        state, find = self._replica.state, self._tickets.get
-        return [
-            ticket.spec if (ticket := find(name)) else state.template_of(state.runs[name])
-            for name in names
-        ]
 
     def has_work(self) -> bool:
         """Whether `update` or `pick` can make progress without a further event."""
@@ -269,7 +261,8 @@ class Placement:
         while turns and left:
             _, (_, _, session), offer = turns[0]
             batch = batches.get(session) or Batch(session)
-            most = min(left, 1 + session.free() // share)
+            free = session.free()
+            most = min(left, free, max(turn_runs, 1 + free // share))
             if taken := self._fill(batch, offer, most, turn_runs, time_slice):
                 left -= taken
                 batches[session] = batch

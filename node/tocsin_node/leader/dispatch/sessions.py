@@ -86,6 +86,10 @@ class Session:
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
 
+    def expects_runs(self) -> bool:
+        """Whether a frame of assignments is likely to follow soon."""
+        return bool(self.granting or (self.offer and self.offer.item_ids and self.free() > 0))
+
     def send(self, runs: list[Assigned], total_bytes: int) -> None:
         """Sends granted runs, in several frames if their payloads need it."""
         for frame in _frames(runs) if total_bytes > FRAME_BYTES_MAX else (runs,):

@@ -63,6 +63,7 @@ SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with i
 FRAMES_MAX = 1_000  # frames that wait to be read by the worker
 UNBLOCK_AFTER_S = 1.0  # for a last frame to leave, before the call is cut off
 RETRY_S = 0.2  # before a report is proposed again whose outcome is open
+ACK_WAIT_S = 0.02  # an acknowledgement of reports may wait, to share a write with assignments
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
 REPORTS_ADVISED = 250  # of them; each frame is one operation of the log
@@ -117,6 +118,7 @@ class SessionStream:
         )
         self._cut_off: asyncio.TimerHandle | None = None
         self._was_cut = False
+        self._held_back: asyncio.TimerHandle | None = None  # sends the frames that may wait
 
     async def run(self) -> None:
         """Serves until the session ends.
@@ -173,6 +175,9 @@ class SessionStream:
                 self._backlog_bytes -= size_bytes
                 if size_bytes and self._session is not None:
                     self._service.dispatcher.sessions.reconsider(self._session)
+            if self._held_back is not None:
+                self._held_back.cancel()
+                self._held_back = None
             if self._ended:
                 return
             self._wake.clear()
@@ -198,7 +203,7 @@ class SessionStream:
             size_bytes += more_bytes
         return several, size_bytes
 
-    def _send(self, frame: _Frame, size_bytes: int = 0) -> None:
+    def _send(self, frame: _Frame, size_bytes: int = 0, *, may_wait: bool = False) -> None:
         if self._ended:
             return
         if len(self._outgoing) >= FRAMES_MAX:
@@ -207,7 +212,10 @@ class SessionStream:
         self._outgoing.append((frame, size_bytes))
         self._backlog_bytes += size_bytes
         self._quiet = False
-        self._wake.set()
+        if not may_wait:
+            self._wake.set()
+        elif self._held_back is None:
+            self._held_back = asyncio.get_running_loop().call_later(ACK_WAIT_S, self._wake.set)
 
     def _end(self, refusal: RequestError | None = None) -> None:
         """Lets go of the session once what waits has been sent, or soon if nobody reads it."""
@@ -492,7 +500,8 @@ class SessionStream:
         try:
             results = await self._propose_reports(completions)
             acks = acknowledgements(completions, results, in_groups=self._reads_groups)
-            self._send(_Frame(completion_acks=acks))
+            busy = self._session is not None and self._session.expects_runs()
+            self._send(_Frame(completion_acks=acks), may_wait=busy and self._reads_groups)
         except RequestError as refusal:
             self._end(refusal)
         except Exception as error:
