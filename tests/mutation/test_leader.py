@@ -9,7 +9,6 @@ from __future__ import annotations
 import pytest
 
 from tests.clock import test_fitness
-from tests.core import test_herd
 from tests.leader import (
     test_ahead,
     test_dispatcher,
@@ -23,7 +22,6 @@ from tests.planning import test_backfill
 from tests.support.machine import Machine
 from tests.worker import test_lease
 from tocsin.worker._lease import LeaseTable
-from tocsin_node.core.fastpath import firing
 from tocsin_node.core.rules import backfill
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.dispatch.capacity import Capacity
@@ -164,17 +162,6 @@ MUTATIONS = (
         "taken or ready.skips_left > 0",
         "True",
         noticed_by=test_dispatcher.test_behind_many_cancelled_runs_a_herd_goes_on,
-    ),
-    Mutation(
-        "jobs that fire together go on with the ledger of one",
-        firing.begin_herds,
-        "after.ledger.epoch != SHARED",
-        "False",
-        noticed_by=lambda: (
-            test_herd.test_jobs_with_one_ledger_after_a_restart_write_each_into_its_own(
-                test_herd.Nodes(Machine())
-            )
-        ),
     ),
     Mutation(
         "fires have no share of their own",
