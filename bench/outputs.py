@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import sys
 from typing import Any
 
 from bench import _cluster, _load
@@ -42,6 +43,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
                 await asyncio.sleep(0.2)
             for node, sizes in memory.items():
                 sizes.append(round(cluster.rss_mb()[node]))
+            print("memory, MB:", *(sizes[-1] for sizes in memory.values()), file=sys.stderr)
         stop.set()
         await serving
     return {"runs": options.jobs * options.rounds, "memory_mb": memory}
