@@ -13,9 +13,10 @@ from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft.members import Members
 
 
-@dataclass(frozen=True)
+@dataclass(unsafe_hash=True)
 class Node:
     id: str
+    address: str = ""
 
 
 PEERS = [Node("n2"), Node("n3")]

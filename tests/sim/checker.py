@@ -7,8 +7,9 @@
 - A leader counts an entry as held by a peer only if the peer has said so in the leader's own term,
   and it is durable there.
 - A leader commits by an entry of its own term, and older ones with it.
-- A committed entry is durable on a majority when it is committed, no node that holds it ever
-  removes it or loses it in a crash, and every later leader has it (leader completeness).
+- A committed entry is durable on a majority of the voters in the leader's log when it is committed,
+  no node that holds it ever removes it or loses it in a crash, and every later leader has it
+  (leader completeness).
 - State machine safety: what nodes apply at an index is the same, and so are their states there.
 - No acknowledged proposal vanishes, none that was refused is ever applied, and a read that was
   confirmed covers all that was acknowledged before it began.
@@ -19,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
 from tocsin_node.raft.storage.journal import Journal, LogEntry
 
 Log = list[LogEntry]
@@ -31,8 +33,12 @@ class Violation(AssertionError):
 class Checker:
     """What is known of all nodes together. Raises nothing; the first violations are kept."""
 
-    def __init__(self, size: int) -> None:
-        self._majority = size // 2 + 1
+    def __init__(self, founders: Sequence[str]) -> None:
+        # The committed ones, in order; and all that were ever appended, by index and term.
+        self.configurations = [Configuration({node_id: {} for node_id in founders})]
+        self.proposed: dict[tuple[int, int], Configuration] = {}
+        # What wiped disks held: a leader may count it until it hears of the loss.
+        self.lost: dict[str, Log] = {}
         self.violations: list[str] = []
         self.leaders: dict[int, tuple[str, int]] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
@@ -57,6 +63,8 @@ class Checker:
     # Logs.
 
     def added(self, node_id: str, journal: Journal, command: bytes, index: int, term: int) -> None:
+        if command[:1] == MEMBERSHIP:
+            self.proposed[index, term] = Configuration.from_entry(command)
         previous = journal.term_at(index - 1)
         known = self._entries.setdefault((index, term), (command, previous))
         if known != (command, previous):
@@ -96,6 +104,12 @@ class Checker:
         self.durable.pop(node_id, None)
         self._written.pop(node_id, None)
 
+    def configuration_of(self, journal: Journal) -> Configuration:
+        """The configuration that a log ends with, derived independently of the node."""
+        found = [each for each in self.configurations if each.index <= journal.first_index]
+        found += [each for (at, term), each in self.proposed.items() if journal.term_at(at) == term]
+        return max(found, key=lambda each: each.index)
+
     # Roles.
 
     def sent(self, source: str, target: str, message: dict[str, Any]) -> None:
@@ -126,6 +140,8 @@ class Checker:
             self._votes[node_id, term] = node_id
         elif self._votes[node_id, term] != node_id:
             self.violation(f"{node_id} leads term {term}, and voted for another")
+        if node_id not in self.configuration_of(journal).voters:
+            self.violation(f"{node_id} leads term {term} and is not a voter")
         known = self.leaders.setdefault(term, (node_id, life))
         if known != (node_id, life):
             self.violation(f"election safety: {node_id} and {known[0]} lead term {term}")
@@ -160,23 +176,29 @@ class Checker:
                     self.violation(f"{node_id} commits entry {index}, and no leader did")
                 self.committed[index] = (term, command)
                 self._committed_in[index] = in_term
+                if command[:1] == MEMBERSHIP:
+                    self.configurations.append(self.proposed[index, term])
             elif known != (term, command):
                 self.violation(
                     f"{node_id} commits entry {index} of term {term}, which is committed as one of"
                     f" term {known[0]}"
                 )
         if leads and last > journal.first_index:
-            self._check_durable(node_id, last)
+            self._check_durable(node_id, last, self.configuration_of(journal).voters)
 
-    def _check_durable(self, leader_id: str, index: int) -> None:
+    def _check_durable(self, leader_id: str, index: int, voters: Sequence[str]) -> None:
         if index not in self.committed:
             return
         term = self.committed[index][0]
-        holders = [node_id for node_id, log in self.durable.items() if _holds(log, index, term)]
-        if len(holders) < self._majority:
+        holders = [node_id for node_id in voters if self._stored(node_id, index, term)]
+        if 2 * len(holders) <= len(voters):
             self.violation(
                 f"{leader_id} commits entry {index} of term {term}, durable on {holders} only"
             )
+
+    def _stored(self, node_id: str, index: int, term: int) -> bool:
+        logs = self.durable.get(node_id), self.lost.get(node_id)
+        return any(log and _holds(log, index, term) for log in logs)
 
     def counts(self, leader_id: str, peer_id: str, journal: Journal, index: int, term: int) -> None:
         """A leader takes it that a peer holds its log up to an index."""
@@ -188,8 +210,7 @@ class Checker:
         if self._terms.get(peer_id, 0) > term or index <= journal.first_index:
             return  # A newer leader may have had it replaced since; or it is in a snapshot.
         entry_term = journal.term_at(index)
-        log = self.durable.get(peer_id)
-        if log is None or entry_term is None or not _holds(log, index, entry_term):
+        if entry_term is None or not self._stored(peer_id, index, entry_term):
             self.violation(
                 f"{leader_id} counts entry {index} of term {entry_term} as held by {peer_id}"
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import shutil
 import tempfile
 import zlib
 from collections.abc import Callable, Coroutine, Iterator, Sequence
@@ -24,8 +25,10 @@ from tests.sim.loop import Process, World
 from tocsin_node.raft import _core, _snapshots
 from tocsin_node.raft import engine as engine_module
 from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions, StartRefused
+from tocsin_node.raft.errors import NodeRemoved
+from tocsin_node.raft.startup import StartFlag, check_start
 from tocsin_node.raft.storage import journal as journal_module
-from tocsin_node.raft.storage.datadir import JOURNAL_NAME
+from tocsin_node.raft.storage.datadir import IDENTITY_NAME, JOURNAL_NAME
 from tocsin_node.raft.storage.journal import Journal
 
 # Everything small, so that a short history meets every boundary: segments and snapshots end, and
@@ -103,6 +106,8 @@ class Node:
         self.id = node_id
         self.disk = SimDisk(cluster.rng_of("disk", node_id))
         self.lives = 0
+        self.in_service = node_id in cluster.founders  # not a spare, and not removed
+        self.flag: StartFlag = "new-cluster"  # used while its folder is empty
         self.alive = False
         self.process: Process | None = None
         self.engine: Engine | None = None
@@ -129,6 +134,10 @@ class Node:
     def start(self, *, rejoin: bool = False) -> None:
         """Begins another life; the engine serves some time later."""
         cluster = self._cluster
+        folder = cluster.folder / self.id
+        if not rejoin and not (folder / IDENTITY_NAME).exists():
+            can_grow = cluster.options.can_grow
+            rejoin = check_start(folder, self.id, cluster.founders, self.flag, can_grow=can_grow)
         self.lives += 1
         self.relied_on = {}
         self.alive = True
@@ -149,7 +158,8 @@ class Node:
         machine = self.machine = Machine(self.id, cluster.checker)
         self.engine = Engine(
             node_id=self.id,
-            peers=cluster.addresses,
+            peers=cluster.founders,
+            listed={self.id: {"raft": cluster.addresses[self.id]}},
             data_dir=cluster.folder / self.id,
             apply=machine.apply,
             stamp=cluster.stamp,
@@ -200,7 +210,11 @@ class Node:
         self._cluster.errors.append(error)
 
     def _fatal(self, error: BaseException) -> None:
-        if self.on_refused is not None and isinstance(error, StartRefused):
+        if isinstance(error, NodeRemoved):
+            self.in_service = False
+            if self.id not in self._cluster.checker.configurations[-1].removed:
+                self._cluster.checker.violation(f"{self.id} stops, but is not removed")
+        elif self.on_refused is not None and isinstance(error, StartRefused):
             self._cluster.world.after(0.1, self.on_refused)
         elif not (self.may_fail and isinstance(error, JournalFailed)):
             self._error(error)
@@ -247,6 +261,7 @@ class Cluster:
 
     Args:
         seed: everything that happens follows from it.
+        spares: further nodes, which start when they `join`.
         message_bytes: a message ends after so many bytes of entries.
 
     Attributes:
@@ -264,6 +279,7 @@ class Cluster:
         weather: Weather | None = None,
         sync_delay_s: float = 0.0005,
         message_bytes: int = 512,
+        spares: int = 0,
     ) -> None:
         self.folder = folder
         self.seed = seed
@@ -271,13 +287,14 @@ class Cluster:
         self.sync_delay_s = sync_delay_s
         self.message_bytes = message_bytes
         self.world = World()
-        self.checker = Checker(size)
         self.errors: list[BaseException] = []
         self.trace: list[tuple[Any, ...]] = []
         self.on_leader: Callable[[Node, int], None] = lambda node, term: None
         self.on_commit: Callable[[Node], None] = lambda node: None
-        names = [f"n{number}" for number in range(1, size + 1)]
+        names = [f"n{number}" for number in range(1, size + spares + 1)]
         self.addresses = {name: f"127.0.0.1:{7000 + at}" for at, name in enumerate(names)}
+        self.founders = {name: self.addresses[name] for name in names[:size]}
+        self.checker = Checker(names[:size])
         self.weather = weather or Weather()
         self.network = Network(self.world, names, str(seed), self.weather)
         self.network.on_send = self.checker.sent
@@ -312,8 +329,28 @@ class Cluster:
 
     def start(self, *node_ids: str) -> None:
         for node_id in node_ids or tuple(self.nodes):
-            self.log("start", node_id)
-            self.nodes[node_id].start()
+            if self.nodes[node_id].in_service:
+                self.log("start", node_id)
+                self.nodes[node_id].start()
+
+    def join(self, node_id: str) -> None:
+        node = self.nodes[node_id]
+        node.in_service, node.flag = True, "join"
+        self.start(node_id)
+
+    def wipe(self, node: Node) -> None:
+        """Crashes a node and empties its disk. Its next start is a rejoin."""
+        self.crash(node, power=True)
+        node.disk.wipe()
+        node.flag = "rejoin"
+        shutil.rmtree(self.folder / node.id)
+        self.checker.lost[node.id] = self.checker.durable.get(node.id, [])
+        self.checker.wiped(node.id)
+        self.network.drop_in_flight(node.id)
+
+    def members(self) -> list[Node]:
+        """The nodes of the last committed configuration."""
+        return [self.nodes[node_id] for node_id in self.checker.configurations[-1].addresses]
 
     def crash(self, node: Node, *, power: bool) -> None:
         """Ends a node in the middle of whatever it does; without power its disk forgets."""
@@ -349,10 +386,12 @@ class Cluster:
             raise AssertionError(f"seed {self.seed}: it did not come about in {limit} s")
 
     def converged(self) -> bool:
-        """Whether every node runs, follows one leader and has applied all that the others have."""
+        """Whether every member votes, follows one leader and has applied the whole log."""
         ends = set()
         leaders = set()
-        for node in self.nodes.values():
+        if self.checker.configurations[-1].learner:
+            return False
+        for node in self.members():
             engine = node.engine
             if not node.started or engine is None or not engine.has_vote:
                 return False

@@ -69,7 +69,7 @@ def play(seed: int) -> Outcome:
         sync_delay_s=sync_delay_s,
         message_bytes=1 if duel else chance.choice((1, 100, 512)),
     ) as it:
-        history = _History(it, chance, duel=duel)
+        history = History(it, chance, duel=duel)
         history.run()
         damage = DAMAGES[seed % len(DAMAGES)]
         if damage and not it.checker.violations:
@@ -87,7 +87,7 @@ def play(seed: int) -> Outcome:
         )
 
 
-class _History:
+class History:
     def __init__(self, cluster: Cluster, chance: random.Random, *, duel: bool) -> None:
         self.faults = 0
         self._cluster = cluster
@@ -172,7 +172,7 @@ class _History:
         if not world.run_until(cluster.converged, limit=SETTLE_S):
             self._checker.violation(f"no agreement within {SETTLE_S} s after all faults ended")
             return
-        for node in cluster.nodes.values():
+        for node in cluster.members():
             assert node.machine is not None
             self._checker.final(node.id, node.machine.values)
 

@@ -17,6 +17,7 @@ import pysyncobj.transport
 from tests.sim.loop import Process, World
 from tocsin_node.raft import _frames
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.errors import NodeRemoved
 
 _HEADER_BYTES = _frames.LENGTH.size
 
@@ -137,8 +138,19 @@ class Network:
 
     def join(self, end: SimLinks) -> None:
         self._ends[end.node_id] = end
-        for peer_id in end.peers:
-            self._try_soon(end.node_id, peer_id)
+        for peer_id in self._recent:
+            if self._either_dials(end.node_id, peer_id):
+                self._try_soon(end.node_id, peer_id)
+
+    def _either_dials(self, one: str, other: str) -> bool:
+        pairs = ((one, other), (other, one))
+        return any(here in self._ends and self._ends[here].dials(there) for here, there in pairs)
+
+    def tell_removed(self, source: str, target: str) -> None:
+        end = self._ends.get(target)
+        if end is not None and not self._directions[source, target].cut:
+            end.process.arrive(end.told_removed)
+        self.break_link(source, target)
 
     def leave(self, node_id: str, *, noticed_after: float) -> None:
         """An end is gone, with its process; the others notice after a while."""
@@ -161,6 +173,8 @@ class Network:
         pair = frozenset((one, other))
         ends = self._ends.get(one), self._ends.get(other)
         if pair in self._linked or ends[0] is None or ends[1] is None:
+            return
+        if not self._either_dials(one, other):
             return
         if self._directions[one, other].cut or self._directions[other, one].cut:
             self._try_soon(one, other)
@@ -223,8 +237,8 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         super().__init__(None, members.own, [])
         self.process = process
         self.node_id = str(members.own.id)
-        self.peers = {peer.id: peer for peer in members.peers}
-        self.schemas = dict.fromkeys(self.peers, 1)
+        self._members = members
+        self.schemas = dict.fromkeys(members, 1)
         self.receive: Callable[[Any, Message], None] = lambda node, message: None
         self.outgoing: Callable[[Any, Message], bool] = lambda node, message: True
         self.loop = process
@@ -250,7 +264,21 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         return _frames.encode(hello)[_HEADER_BYTES:]
 
     def start(self) -> None:
+        self._members.listeners.append(self._follow_members)
+        self._follow_members()
+
+    def _follow_members(self) -> None:
+        if self._closed or self.process.dead:
+            return
         self._network.join(self)
+        for peer_id in filter(self._members.is_removed, sorted(self._linked)):
+            self._network.tell_removed(self.node_id, peer_id)
+
+    def dials(self, peer_id: str) -> bool:
+        return peer_id != self.node_id and peer_id in self._members
+
+    def told_removed(self) -> None:
+        self._on_fatal(NodeRemoved(self.node_id))
 
     def destroy(self) -> None:
         if not self._closed:
@@ -277,7 +305,10 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
     def began(self, peer_id: str, frame: bytes) -> None:
         if self._closed:
             return
-        peer, hello = self.peers[peer_id], _frames.decode(frame)
+        if self._members.is_removed(peer_id):
+            self._network.tell_removed(self.node_id, peer_id)
+            return
+        peer, hello = self._members.node(peer_id), _frames.decode(frame)
         try:
             loss = self.check_hello(peer, hello)
         except Exception as error:
@@ -296,13 +327,13 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
     def ended(self, peer_id: str) -> None:
         if peer_id in self._linked and not self._closed:
             self._linked.discard(peer_id)
-            self._onNodeDisconnected(self.peers[peer_id])
+            self._onNodeDisconnected(self._members.node(peer_id))
 
     def take(self, source: str, frame: bytes) -> None:
         if self._closed:
             return
         try:
-            self.receive(self.peers[source], _frames.decode(frame))
+            self.receive(self._members.node(source), _frames.decode(frame))
         except Exception as error:  # As the poller does around a socket's callback.
             self._on_fatal(error)
 

@@ -21,6 +21,7 @@ import pysyncobj.syncobj
 from pysyncobj.version import VERSION
 
 from tocsin_node.raft._clock import DISK_LOW, ClockPings, Fitness, NodeClock
+from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._prevote import PreVote
@@ -29,6 +30,7 @@ from tocsin_node.raft._rejoin import Rejoin
 from tocsin_node.raft._replication import ReplicationMonitor, lost_data
 from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._rules import MessageRules
+from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import JournalFull, UnsupportedCore
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
@@ -41,7 +43,8 @@ _syncobj: Any = pysyncobj.syncobj
 
 SUPPORTED_VERSION = "0.3.17"
 
-# Entry types are the library's; the first byte of an entry says which. Others are ignored.
+# Entry types are the library's; the first byte of an entry says which. It ignores ours,
+# such as configuration.MEMBERSHIP.
 REGULAR = b"\x00"
 NO_OP = b"\x01"
 
@@ -101,6 +104,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self,
         *,
         members: Members,
+        configurations: ConfigurationLog,
         journal: Journal,
         guard: RollbackGuard,
         poller: LoopPoller,
@@ -125,6 +129,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._connect_until = self.now() + election_timeout_ms[0] / 1000
         self._hooks = hooks
         self.members = members
+        self.configurations = configurations
         self._links = transport
         self._untold = False
         self._untold_since = 0.0
@@ -190,7 +195,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             logCompactionMinEntries=_NEVER,
             logCompactionMinTime=_NEVER,
         )
-        super().__init__(members.own, members.peers, conf=conf, transport=transport)
+        super().__init__(members.own, members.voting_peers, conf=conf, transport=transport)
+        self._configuration = members.configuration
+        members.listeners.append(self._on_members_changed)
         # What a snapshot holds need not be applied again.
         self._SyncObj__raftLastApplied = journal.getRaftCommitIndex()
         transport.outgoing = self.rules.outgoing
@@ -260,6 +267,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Handles a message of a peer, whole and of a known type."""
         kind = message["type"]
         self._guard.observe(node, message)
+        if self._is_from_outsider(node, kind):
+            return
         if kind in ("next_node_idx", "snapshot_ack") and message["term"] == self.current_term():
             self._replication.observe(node.id, message, self._journal.last_index, self.now())
         elif kind == "snapshot_chunk" and message["term"] >= self.current_term():
@@ -285,6 +294,36 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             handler(node, message)
         else:
             self.rules.incoming(node, message, self._SyncObj__onMessageReceived)
+            if entries := message.get("entries"):
+                self.configurations.update(entries)
+
+    def _is_from_outsider(self, node: PeerNode, kind: str) -> bool:
+        """Whether a reply must be ignored. Requests never are: the sender's log may be newer."""
+        if kind == "response_vote":
+            return node not in self.members.voting_peers
+        return kind in ("next_node_idx", "snapshot_ack") and node not in self.members.peers
+
+    def _on_members_changed(self) -> None:
+        old, self._configuration = self._configuration, self.members.configuration
+        if old is self._configuration:
+            return
+        # The library counts these nodes for elections, commits and stepping down.
+        self._SyncObj__otherNodes = set(self.members.voting_peers)
+        for node in self.members.acquaintances():
+            if node not in self.members.peers:
+                self._SyncObj__raftMatchIndex.pop(node, None)
+                self.rules.forget(node)
+            elif node.id not in old.addresses:
+                self._start_replication(node)
+                self._replication.connected(node.id, 0, self.now())
+            if node.id not in old.voters:
+                self._SyncObj__lastResponseTime[node] = self.now()
+        if self.is_candidate():
+            self.step_down()  # A snapshot was installed; the votes so far are from other voters.
+
+    def _start_replication(self, node: PeerNode) -> None:
+        self._SyncObj__raftNextIndex[node] = self._journal.last_index + 1
+        self._SyncObj__raftMatchIndex[node] = 0
 
     def _is_without_vote(self, node: PeerNode, message: Message) -> bool:
         """Handles what is not counted, because this node or the peer has no vote; if it is that."""
@@ -349,7 +388,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _on_votes_again(self, node: PeerNode, message: Message) -> None:
         held = self.rejoin.match_index(node)
         self.rejoin.linked(node, rejoining=False)
-        if held is not None and self.is_leader():
+        if held is not None and self.is_leader() and node in self.members.peers:
             # What it has acknowledged counts from now on; but never for more than this disk holds,
             # since the core takes this node's own copy for granted.
             self._SyncObj__raftMatchIndex[node] = min(held, self._journal.durable_index)
@@ -411,7 +450,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def needs_snapshot(self, node: PeerNode) -> bool:
         """Whether this leader does not keep what a peer needs next."""
-        return self.next_index(node) <= self._journal.first_index
+        return node in self.members.peers and self.next_index(node) <= self._journal.first_index
 
     def forget_leader(self) -> None:
         """After so long without a word from it, this node names no leader to anybody."""
@@ -430,7 +469,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether this leader could commit, or send what it did not send yet."""
         if not self.is_leader():
             return False
-        matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.peers)
+        matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.voting_peers)
         majority_holds = self.members.quorum_value(self._journal.last_index, matches)
         return majority_holds > self.commit_index() or self.has_backlog()
 
@@ -454,6 +493,13 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             raise AssertionError("only a leader appends")
         index = self._journal.last_index + 1
         self._journal.add(entry, index, self.current_term())
+        return index
+
+    def append_configuration(self, configuration: Configuration) -> int:
+        """Appends a configuration, which takes effect at once; returns its index."""
+        index = self.append(configuration.to_entry(self._journal.last_index + 1))
+        self.configurations.update([self._journal[-1]])
+        self._hooks.on_progress()
         return index
 
     # What the library's own pass calls. The names are how Python spells its private methods.
@@ -521,7 +567,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
         # Asked exactly when an election is due. One that the leader asked for needs no leave.
-        if self.rejoin.rejoining or self._journal.blocked:
+        is_voter = self.members.own.id in self.members.voters
+        if self.rejoin.rejoining or self._journal.blocked or not is_voter:
             self.forget_leader()
             return False
         return bool(self._SyncObj__transferInProgress) or self._prevote.may_stand()
@@ -575,6 +622,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         self._replication = ReplicationMonitor(self.now())
+        for node in self.members.peers:  # The library leaves out a learner.
+            self._start_replication(node)
         super()._SyncObj__onBecomeLeader()
         # Its pass may go straight on to count copies, this node's among them.
         try:

@@ -68,7 +68,7 @@ class Hello(TypedDict):
     that claims its id. `schema` is how much of the language of commands it understands.
     `incarnation` is that of the cluster: of the backup's restore that it was made by, if any.
     `rejoining`: its disk was lost, and it has no vote. `first_index`: where its log was made to
-    start; 0: not known. `members`: ids of all nodes, in order. `log` and `stored` (as in Ping)
+    start; 0: not known. `members`: the founders' ids, in order. `log` and `stored` (as in Ping)
     describe the sender's disk; `expects` is its record of the receiver's (see _rollback.py).
     """
 
@@ -174,9 +174,13 @@ class Pong(TypedDict):
 
 
 class RejoinReady(TypedDict):
-    """A node without a vote is linked to every member, which none of its older folders is then."""
+    """A node without a vote is linked to every member, which none of its older folders is then.
+
+    `configuration` is the log index of the member list that it went by.
+    """
 
     term: Count
+    configuration: NotRequired[Count]
 
 
 class Admit(TypedDict):

@@ -95,9 +95,13 @@ class Handover:
         """Makes another node the leader, as `Engine.transfer` says; this one serves."""
         if target == self._member.node_id:
             return target
-        if target is not None and all(node.id != target for node in self._core.members.peers):
+        if target and target == self._core.members.configuration.learner:
+            raise TransferFailed(TransferReason.TARGET_NOT_CAUGHT_UP, f"node {target} is a learner")
+        if target is not None and all(
+            node.id != target for node in self._core.members.voting_peers
+        ):
             raise TransferFailed(TransferReason.UNKNOWN_TARGET, f"there is no node {target}")
-        if not self._core.members.peers:
+        if not self._core.members.voting_peers:
             raise TransferFailed(TransferReason.NO_TARGET, "there is no other node")
         if self.under_way:
             raise TransferFailed(TransferReason.IN_PROGRESS, "another transfer is in progress")
@@ -143,7 +147,7 @@ class Handover:
         core = self._core
         busy = self._proposals.in_flight is not None
         blocked = TransferReason.NO_TARGET
-        for node in self._core.members.peers:
+        for node in self._core.members.voting_peers:
             if target not in (None, node.id):
                 continue
             if not core.is_connected(node) or not core.rounds.answered(node, round_):
@@ -162,12 +166,16 @@ class Handover:
 
     def check_fitness(self) -> None:
         """An unfit leader hands over, if somebody is fit; else it stays, and does what is safe."""
-        if not self._member.is_serving or not self._core.members.peers or self._leaving is not None:
+        if (
+            not self._member.is_serving
+            or not self._core.members.voting_peers
+            or self._leaving is not None
+        ):
             return
         fitness = self._member.fitness()
         if fitness.fit:
             self._stays_unfit = ()
-        elif any(map(self._is_heir, self._core.members.peers)):
+        elif any(map(self._is_heir, self._core.members.voting_peers)):
             leave = self._leave_to_another(fitness.reasons, None, HANDOVER_TIMEOUT_S)
             self._leaving = asyncio.get_running_loop().create_task(leave)
         elif fitness.reasons != self._stays_unfit:
@@ -192,7 +200,7 @@ class Handover:
         if slow is None:
             return
         reason = f"its disk takes {slow.sync_s:.1f} s per sync"
-        faster = [node for node in self._core.members.peers if node.id in slow.faster]
+        faster = [node for node in self._core.members.voting_peers if node.id in slow.faster]
         target = next(filter(self._is_heir, faster), None)
         if target is not None and len(faster) >= self._core.members.quorum:
             if slow.stuck:

@@ -84,7 +84,7 @@ class PreVote:
 
     def may_stand(self) -> bool:
         """Whether an election that is due may start now; asks the others if that is not known."""
-        if not self._members.peers:
+        if self._members.alone:
             return True
         now = self._core.now()
         if self._due_at is None:
@@ -134,11 +134,11 @@ class PreVote:
             "last_log_term": term,
             "fit": self._fit(),
         } | self._describe()
-        for peer in self._members.peers:
+        for peer in self._members.voting_peers:
             self._core.send(peer, dict(question))
 
     def _is_won(self) -> bool:
-        return len(self._granted) + 1 >= self._members.quorum
+        return len(self._granted.intersection(self._members.voters)) + 1 >= self._members.quorum
 
     def _would_vote(self, node: Any, message: Message) -> bool:
         core = self._core

@@ -118,7 +118,8 @@ class Rounds:
 
     def _settle(self) -> None:
         rounds = (
-            self._answered.get(peer.id, 0) * self._has_vote(peer) for peer in self._members.peers
+            self._answered.get(peer.id, 0) * self._has_vote(peer)
+            for peer in self._members.voting_peers
         )
         confirmed = self._members.quorum_value(self._begun, rounds)
         if confirmed <= self._confirmed:

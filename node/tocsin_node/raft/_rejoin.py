@@ -11,6 +11,9 @@ leader lets it vote again when all of this holds (see docs/internals/raft.md):
 - the node's disk holds the leader's log up to where it ended after that round: so it holds again
   whatever was committed on the strength of what it lost.
 
+A new member is admitted in the same way. "Every member" refers to one committed configuration, and
+the steps start again when that changes.
+
 The node then notes its vote for this leader in this term, becomes a member, and tells the others on
 the links that there are: one that was closed for it would look like a node that is gone.
 """
@@ -94,6 +97,7 @@ class Rejoin:
         self._match: dict[str, tuple[int, int]] = {}
         self._admissions: dict[str, _Admission] = {}
         self._ready: set[str] = set()  # of them, those that are linked to every member
+        members.listeners.append(self._restart_admissions)
         self._said_ready_at = 0.0
 
     def has_vote(self, node: Any) -> bool:
@@ -109,6 +113,18 @@ class Rejoin:
             return None
         term, index = self._match[node.id]
         return index if term == self._core.current_term() else 0
+
+    def is_ready(self, node: Any) -> bool:
+        """Whether a peer without a vote has reported a link to every member."""
+        return node.id in self._ready
+
+    def _restart_admissions(self) -> None:
+        self._ready.clear()
+        self._admissions.clear()
+
+    def _is_settled(self, index: int) -> bool:
+        """Whether the configuration at this index is both in force and committed."""
+        return index == self._members.configuration.index == self._members.committed.index
 
     def linked(self, node: Any, *, rejoining: bool) -> None:
         """A peer has said, on a new link, whether it has a vote."""
@@ -137,11 +153,15 @@ class Rejoin:
         leader = next((peer for peer in self._members.peers if peer.id == core.leader_id()), None)
         if leader is None or core.now() - self._said_ready_at < AGAIN_S:
             return
-        if all(core.is_connected(peer) for peer in self._members.peers):
+        index = self._members.configuration.index
+        if self._is_settled(index) and all(map(core.is_connected, self._members.peers)):
             self._said_ready_at = core.now()
-            core.send(leader, {"type": "rejoin_ready", "term": core.current_term()})
+            ready = {"type": "rejoin_ready", "term": core.current_term(), "configuration": index}
+            core.send(leader, ready)
 
     def handle_ready(self, node: Any, message: Message) -> None:
+        if not self._is_settled(message.get("configuration", 0)):
+            return
         if node.id in self._match and message["term"] == self._core.current_term():
             self._ready.add(node.id)
 
@@ -174,7 +194,7 @@ class Rejoin:
         others = [peer for peer in self._members.peers if peer.id != node.id]
         if not all(self._rounds.answered(peer, round_) for peer in others):
             return False
-        voters = 1 + sum(self.has_vote(peer) for peer in others)
+        voters = 1 + sum(self.has_vote(peer) for peer in others if peer.id in self._members.voters)
         return voters >= self._members.quorum
 
     def handle_admit(self, node: Any, message: Message) -> None:
@@ -192,7 +212,7 @@ class Rejoin:
         self.rejoining = False
         logger.warning("this node has caught up to entry %d and can vote again", message["index"])
         self._on_admitted()
-        for peer in self._members.peers:
+        for peer in self._members.acquaintances():
             core.send(peer, {"type": "votes_again"})
 
 

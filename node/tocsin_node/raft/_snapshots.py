@@ -24,7 +24,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._frames import Message
+from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, StateDiverged
 from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.disk import Disk
@@ -100,6 +102,7 @@ class Snapshots:
         core: Core,
         node_id: str,
         members: Members,
+        configurations: ConfigurationLog,
         store: SnapshotStore,
         kept: list[Snapshot],
         journal: Journal,
@@ -114,6 +117,8 @@ class Snapshots:
         self._core = core
         self._id = node_id
         self._members = members
+        self._configurations = configurations
+        self._configuration: Configuration | None = None  # at the checkpoint being taken
         self._store = store
         self._kept = kept
         self._journal = journal
@@ -159,6 +164,7 @@ class Snapshots:
 
     def _start(self, index: int, term: int) -> None:
         self._busy = True
+        self._configuration = self._configurations.at(index)
         copied = self._capture()
         copied.add_done_callback(partial(self._guard, partial(self._copied, Base(index, term))))
 
@@ -202,7 +208,9 @@ class Snapshots:
         (base, captured), self._put_off = self._put_off, None
         logger.info("%s: writing a snapshot at entry %d", self._id, base.at)
         chunks = _at_leisure(self._until_closed(captured.chunks()), self._may_rest)
-        written = self._aside(lambda: self._store.write(base, chunks))
+        written = self._aside(
+            partial(self._store.write, base, chunks, configuration=self._configuration)
+        )
         written.add_done_callback(partial(self._guard, self._written))
 
     def _written(self, future: asyncio.Future[Any]) -> None:
@@ -296,8 +304,9 @@ class Snapshots:
         if own is None:
             return
         needed = self._members.quorum
-        for other in found.values():
-            if other != own and sum(1 for one in found.values() if one == other) >= needed:
+        of_voters = [found[id_] for id_ in self._members.voters if id_ in found]
+        for other in of_voters:
+            if other != own and of_voters.count(other) >= needed:
                 raise StateDiverged(index, own.hex(), other.hex())
 
     # Sending.
@@ -465,6 +474,7 @@ class Snapshots:
         else:
             self._take_over(snapshot)
         self._core.install(snapshot.at)
+        self._configurations.load(snapshot)
         use()
         self._entries = self._bytes = 0
         logger.info("%s: installed the snapshot at entry %d", self._id, snapshot.at)

@@ -10,6 +10,7 @@ commands (bytes), and to go on after an exception in the apply step or a failed 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import logging
 import ssl
@@ -24,14 +25,18 @@ from tocsin_node import certs
 from tocsin_node.certs import CertificateError, NodeName, TlsFiles
 from tocsin_node.raft import _core
 from tocsin_node.raft._clock import DISK_LOW, Fitness, NodeClock
+from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import REGULAR, RaftCore
 from tocsin_node.raft._deadlines import Deadlines
 from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, Handover
+from tocsin_node.raft._membership import MembershipChanges
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
 from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._snapshots import Snapshots
+from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
 from tocsin_node.raft.errors import (
+    OPERATOR_ERRORS,
     AddressInUse,
     AddressRefused,
     ApplyFailed,
@@ -42,6 +47,7 @@ from tocsin_node.raft.errors import (
     JournalDamaged,
     JournalFailed,
     LogConflict,
+    NodeRemoved,
     NotLeader,
     OperationTooLarge,
     OutcomeUnknown,
@@ -130,8 +136,9 @@ class Engine:
     """A member of a Raft group. Everything is called on the loop that ran `start`.
 
     Args:
-        node_id: this node, one of `peers`.
-        peers: node id to Raft address `host:port`, this node included.
+        node_id: this node, one of `peers` or `listed`.
+        peers: the founders, as node id to Raft address `host:port`.
+        listed: all addresses in the local cluster file; see `Members`.
         data_dir: folder of this node alone; made on the first start.
         apply: called for each committed entry, in log order, with the entry's log index, its stamp
             and its commands; returns a result per command. Called again for the whole log after a
@@ -164,6 +171,7 @@ class Engine:
         stamp: Callable[[], int],
         options: RaftOptions,
         on_fatal: Callable[[BaseException], None],
+        listed: Mapping[str, Mapping[str, str]] | None = None,
         cluster_id: str = "tocsin",
         tls: TlsFiles | None = None,
         fit: Callable[[], bool] = lambda: True,
@@ -176,11 +184,11 @@ class Engine:
         new_syncer: Callable[[], Syncer] = ProcessSyncer,
         new_links: Callable[..., Transport] = Transport,
     ) -> None:
-        if node_id not in peers:
+        if node_id not in peers and node_id not in (listed or {}):
             raise ValueError(f"node {node_id} is not among the peers")
         self._id = node_id
         self._cluster_id = cluster_id
-        self.members = Members.from_addresses(node_id, peers)
+        self.members = Members.from_addresses(node_id, peers, listed)
         self._data_dir = data_dir
         self._apply = apply
         self._stamp = stamp
@@ -202,6 +210,7 @@ class Engine:
         self._disk_checked = 0.0
         self._caught_up_said = 0.0
         self._handover: Handover | None = None
+        self._membership: MembershipChanges | None = None
         self._snapshots: Snapshots | None = None
         self._worker: ThreadPoolExecutor | None = None
         self._folder: DataDir | None = None
@@ -247,7 +256,7 @@ class Engine:
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._proposals = Proposals(self._options, self._loop, self._kick)
-        if self._rejoin and not self.members.peers:
+        if self._rejoin and self.members.alone and not self._options.can_grow:
             raise StartRefused(
                 f"node {self._id} is the only node and cannot rejoin; use tocsin restore"
             )
@@ -255,7 +264,7 @@ class Engine:
             self._data_dir,
             cluster_id=self._cluster_id,
             node_id=self._id,
-            members=tuple(self.members),
+            members=self.members.founding.voters,
             rejoin=self._rejoin,
             first_index=self._first_index,
         )
@@ -283,6 +292,8 @@ class Engine:
             )
             self._expect_journal(self._folder)
             self._guard = RollbackGuard(self._id, self._folder, self._journal)
+            configurations = ConfigurationLog(self.members, self._journal, self.forbid_downgrade)
+            configurations.load(kept[0] if kept else None)
             self._disk_care = DiskCare(
                 self._id,
                 reserve=reserve,
@@ -303,6 +314,7 @@ class Engine:
             )
             self._core = RaftCore(
                 members=self.members,
+                configurations=configurations,
                 journal=self._journal,
                 poller=self._poller,
                 guard=self._guard,
@@ -325,6 +337,14 @@ class Engine:
                 not_leader=self._not_leader,
                 resume=self._kick,
             )
+            self._membership = MembershipChanges(
+                self._core,
+                self._handover,
+                answer_s=self._options.election_timeout_ms[1] / 1000,
+                confirm=self._round,
+                turn=self._turn,
+                not_leader=self._not_leader,
+            )
             self._transport.start()
         except BaseException as error:
             self._close()
@@ -342,7 +362,7 @@ class Engine:
         Args:
             handover: a leader first tries, for about a second, to make another node the leader.
         """
-        if handover and self.is_serving and self.members.peers:
+        if handover and self.is_serving and not self.members.alone:
             try:
                 await self.transfer(timeout=HANDOVER_TIMEOUT_S)
             except RaftError as error:
@@ -470,6 +490,22 @@ class Engine:
         assert self._handover is not None, "a serving engine has started"
         return await self._handover.transfer(target, timeout)
 
+    @property
+    def membership(self) -> MembershipChanges:
+        """Changes the members. Raises NotLeader or EngineStopped unless this node serves."""
+        self._check_serving()
+        assert self._membership is not None, "a serving engine has started"
+        return self._membership
+
+    def forbid_downgrade(self) -> None:
+        """Marks the data folder as unusable for release 0.1.0. Raises JournalFailed."""
+        if self._folder is None:
+            return
+        try:
+            self._folder.forbid_downgrade()
+        except OSError as error:
+            raise JournalFailed(f"data folder {self._data_dir}: {error}") from error
+
     # What this node knows.
 
     @property
@@ -558,7 +594,7 @@ class Engine:
             folder.cluster_incarnation,
             folder.rejoining,
             folder.first_index,
-            tuple(sorted(self.members)),
+            tuple(sorted(self.members.founding.voters)),
         )
 
     def _expect_journal(self, folder: DataDir) -> None:
@@ -615,6 +651,7 @@ class Engine:
             core=core,
             node_id=self._id,
             members=self.members,
+            configurations=core.configurations,
             store=store,
             kept=kept,
             journal=journal,
@@ -668,9 +705,14 @@ class Engine:
     def _transport_options(self, listen: str | None) -> TransportOptions:
         return TransportOptions(
             listen=listen,
+            dials_all=self._dials_all,
             connect_retry_s=self._options.connect_retry_ms / 1000,
             silence_s=max(SILENCE_S, 4 * self._options.election_timeout_ms[1] / 1000),
         )
+
+    def _dials_all(self) -> bool:
+        upgraded = self._folder is not None and self._folder.downgrade_forbidden
+        return self._options.can_grow and (upgraded or self._id not in self.members.voters)
 
     # Admission to the queue.
 
@@ -720,6 +762,8 @@ class Engine:
             self._handover.check_disk_speed(self._journal.durable_index)
         if self._snapshots is not None and self._core is not None:
             self._snapshots.prune_transfers(self._core.needs_snapshot)
+        if self._membership is not None:
+            self._membership.promote_if_ready()
         self._pass()
 
     def _pass(self) -> None:
@@ -759,7 +803,7 @@ class Engine:
 
     def _on_disk_stuck(self) -> None:
         """Somebody else can go on; alone it stays, and refuses what is proposed."""
-        if self.members.peers and self._core is not None and self._core.is_leader():
+        if not self.members.alone and self._core is not None and self._core.is_leader():
             logger.error("%s: stepping down because the disk is full", self._id)
             self._core.step_down()
 
@@ -771,9 +815,9 @@ class Engine:
             logger.info("%s: %d committed entries are still to be applied", self._id, behind)
 
     def _waits_alone(self) -> bool:
-        # Without peers the core counts this node's copy at once, so it gets no turn before the disk
-        # has it. With peers an ack is parked instead.
-        return not self.members.peers and self._journal is not None and self._journal.dirty
+        # A sole voter's core counts this node's copy at once, so it gets no turn before the disk
+        # has it. With other voters an ack is parked instead.
+        return self.members.alone and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
         """The disk has taken what was written last, or will never take anything again."""
@@ -783,7 +827,7 @@ class Engine:
             if self._journal.complete():
                 self._core.rules.release()
                 self._flush()
-                if not self.members.peers or self._core.has_work():
+                if self.members.alone or self._core.has_work():
                     self._kick()
         except Exception as error:
             self._fail(error)
@@ -796,9 +840,7 @@ class Engine:
             return False
         if not self._may_apply():
             return True
-        alone = (
-            not self.members.peers and core.is_leader() and core.commit_index() < self.last_index
-        )
+        alone = self.members.alone and core.is_leader() and core.commit_index() < self.last_index
         behind = core.applied_index() < core.commit_index()
         return alone or (behind and not core.applies_later())
 
@@ -830,9 +872,18 @@ class Engine:
         results: Sequence[object] = ()
         if entry[:1] == REGULAR:
             results = self._apply_commands(index, entry)
+        elif entry[:1] == MEMBERSHIP:
+            self._apply_configuration(Configuration.from_entry(entry))
         if self._snapshots is not None:
             self._snapshots.after_entry(index, term, len(entry))
         self._proposals.applied(index, term, results)
+
+    def _apply_configuration(self, committed: Configuration) -> None:
+        logger.info(
+            "%s: from entry %d the voters are %s; learner: %s",
+            self._id, committed.index, ", ".join(committed.voters), committed.learner or "none",
+        )  # fmt: skip
+        self.members.commit(committed)
 
     def _may_apply(self) -> bool:
         return self._snapshots is None or not self._snapshots.copying
@@ -927,8 +978,12 @@ class Engine:
         """Stops the engine on an error that must end the node, and says so once."""
         if not self._running:
             return
-        traceback = None if isinstance(error, StartRefused | LogConflict) else error
-        logger.critical("node %s must stop: %s", self._id, error, exc_info=traceback)
+        if isinstance(error, NodeRemoved) and self._folder is not None:
+            with contextlib.suppress(OSError):  # Its peers refuse it in any case.
+                self._folder.mark_removed()
+        else:
+            traceback = None if isinstance(error, OPERATOR_ERRORS) else error
+            logger.critical("node %s must stop: %s", self._id, error, exc_info=traceback)
         self._halt()
         self._on_fatal(error)
 
@@ -960,6 +1015,8 @@ class Engine:
             self._poller.close()
         if self._handover is not None:
             self._handover.close()
+        if self._membership is not None:
+            self._membership.close()
         if self._snapshots is not None:
             self._snapshots.close()
         if self._worker is not None:

@@ -8,8 +8,10 @@ RaftError
   OutcomeUnknown       the entry is in this node's log and may yet commit or vanish
   EngineStopped        the node is stopping; nothing entered the log
   TransferFailed       leadership was not handed over, or not to the node that was named
+  ChangeRefused        a membership change is unsafe or invalid; nothing entered the log
   StartRefused         the node must not start
     AddressInUse  AddressRefused  DataDirInUse  WrongDataDir  UnsupportedCore  TlsRefused
+    NodeRemoved        the cluster has removed this node
     FileDamaged
       JournalDamaged   the journal on disk is not what was written
       SnapshotDamaged  nor is a snapshot, and the journal does not reach back to an older one
@@ -95,8 +97,33 @@ class TransferFailed(RaftError):
         self.reason = reason
 
 
+class ChangeReason(enum.StrEnum):
+    MEMBER_NOT_FOUND = "MEMBER_NOT_FOUND"
+    MEMBER_CONFLICT = "MEMBER_CONFLICT"
+    CHANGE_IN_PROGRESS = "CHANGE_IN_PROGRESS"
+    QUORUM_AT_RISK = "QUORUM_AT_RISK"
+
+
+class ChangeRefused(RaftError):
+    """A membership change was refused. Nothing entered the log."""
+
+    def __init__(self, reason: ChangeReason, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
 class StartRefused(RaftError):
     """The node must not start; the message is one line with the reason and the fix."""
+
+
+class NodeRemoved(StartRefused):
+    """This node's removal is committed."""
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__(
+            f"node {node_id} was removed from the cluster; to use this host again, add it under a"
+            " new id"
+        )
 
 
 class AddressInUse(StartRefused):
@@ -211,3 +238,7 @@ class ApplyFailed(RaftError):
         super().__init__(f"entry {index} (sha256 {sha256}) cannot be applied: {reason}")
         self.index = index
         self.sha256 = sha256
+
+
+# Their message names the cause, which is not a bug, so they are logged without a traceback.
+OPERATOR_ERRORS = (StartRefused, LogConflict, JournalFailed)

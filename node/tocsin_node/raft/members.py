@@ -6,10 +6,12 @@ when it needs the answer and keeps no copy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import pysyncobj.node
+
+from tocsin_node.raft.configuration import Configuration
 
 _node: Any = pysyncobj.node  # The library has no type annotations.
 
@@ -43,24 +45,51 @@ class PeerNode(_node.Node):  # type: ignore[misc]
 class Members:
     """All members of a group, from the point of view of one of them.
 
-    Iteration yields every node id, including this node's, in configuration order.
+    Iteration yields every node id in configuration order. It always includes this node, although a
+    joining node is absent from the older configurations that it replays.
+
+    Args:
+        nodes: the founders.
+        listed: addresses from the local cluster file, by node id and listener. They override the
+            replicated ones, or a cluster whose addresses all changed could not elect a leader.
 
     Attributes:
         own: this node.
-        peers: the other members.
-        quorum: the size of a majority. A rejoining member still counts towards the total.
+        configuration: the one in force, which may still be truncated.
+        committed: the latest one that is known to be committed.
+        peers: the other members, including a learner.
+        voters: ids of the members that count. A rejoining member stays among them.
+        voting_peers: the other voters.
+        quorum: the size of a majority of the voters.
+        alone: whether this node is the only voter.
+        listeners: called after `configuration` or `committed` has changed.
     """
 
-    def __init__(self, node_id: str, nodes: Iterable[PeerNode]) -> None:
-        self._nodes = {node.id: node for node in nodes}
-        self.own = self._nodes[node_id]
-        self.peers = tuple(node for node in self._nodes.values() if node is not self.own)
-        self.quorum = len(self._nodes) // 2 + 1
+    def __init__(
+        self,
+        node_id: str,
+        nodes: Iterable[PeerNode],
+        listed: Mapping[str, Mapping[str, str]] | None = None,
+    ) -> None:
+        self._known = {node.id: node for node in nodes}
+        self._listed = {id_: {"raft": node.address} for id_, node in self._known.items()}
+        self._listed |= {id_: dict(addresses) for id_, addresses in (listed or {}).items()}
+        self.founding = Configuration({id_: self._listed[id_] for id_ in self._known})
+        self.committed = self.founding
+        self.own = self.node(node_id)
+        self.listeners: list[Callable[[], None]] = []
+        self._addresses: dict[str, dict[str, str]] = {}
+        self.use(self.founding)
 
     @classmethod
-    def from_addresses(cls, node_id: str, addresses: Mapping[str, str]) -> Members:
-        """Builds the list from a mapping of node id to Raft address."""
-        return cls(node_id, (PeerNode(id_, address) for id_, address in addresses.items()))
+    def from_addresses(
+        cls,
+        node_id: str,
+        addresses: Mapping[str, str],
+        listed: Mapping[str, Mapping[str, str]] | None = None,
+    ) -> Members:
+        """Builds the list from a mapping of each founder's id to its Raft address."""
+        return cls(node_id, (PeerNode(id_, address) for id_, address in addresses.items()), listed)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._nodes)
@@ -71,6 +100,50 @@ class Members:
     def __getitem__(self, node_id: str) -> PeerNode:
         return self._nodes[node_id]
 
-    def quorum_value(self, own: int, of_peers: Iterable[int]) -> int:
+    def node(self, node_id: str) -> PeerNode:
+        """The object for any id, including a member that this node has not heard of yet."""
+        if node_id not in self._known:
+            self._known[node_id] = PeerNode(node_id, "")
+        return self._known[node_id]
+
+    def acquaintances(self) -> list[PeerNode]:
+        """Every other node that may be connected, member or not."""
+        return [node for node in self._known.values() if node is not self.own]
+
+    def is_removed(self, node_id: str) -> bool:
+        """Whether a node's removal is committed. Mere absence from the list proves nothing."""
+        return node_id in self.committed.removed
+
+    def addresses(self, listener: str) -> Mapping[str, str]:
+        """The members' addresses for one listener, such as "api". The mapping stays current."""
+        return self._addresses.setdefault(listener, {})
+
+    def quorum_value(self, own: int, of_voting_peers: Iterable[int]) -> int:
         """The highest value, such as a log index, that a majority has reached."""
-        return sorted((own, *of_peers))[-self.quorum]
+        return sorted((own, *of_voting_peers))[-self.quorum]
+
+    def use(self, configuration: Configuration) -> None:
+        self.configuration = configuration
+        self._nodes = {id_: self.node(id_) for id_ in (*configuration.addresses, self.own.id)}
+        for by_id in self._addresses.values():
+            by_id.clear()
+        for id_, node in self._nodes.items():
+            addresses = configuration.addresses.get(id_, {}) | self._listed.get(id_, {})
+            node.address = addresses["raft"]
+            for listener, address in addresses.items():
+                self._addresses.setdefault(listener, {})[id_] = address
+        self.peers = tuple(node for node in self._nodes.values() if node is not self.own)
+        self.voters = configuration.voters
+        self.voting_peers = tuple(node for node in self.peers if node.id in self.voters)
+        self.quorum = configuration.quorum
+        self.alone = self.voters == (self.own.id,)
+        self._notify()
+
+    def commit(self, configuration: Configuration) -> None:
+        if configuration.index > self.committed.index:
+            self.committed = configuration
+            self._notify()
+
+    def _notify(self) -> None:
+        for listener in self.listeners:
+            listener()

@@ -1,6 +1,9 @@
 """Links between the nodes of a cluster: who may be at the other end, and messages to and fro.
 
-One link per pair of nodes, called by the node with the greater id. With TLS both ends prove who
+One link per pair of nodes, called by the node with the greater id. Where members can change, the
+other end calls too if that takes long, because the first may not know it yet.
+
+With TLS both ends prove who
 they are by certificate (certs.py); without it every address must be on loopback. Then each says
 hello, and a peer of another cluster, under another id, or with another data folder than before is
 refused: both sides log one line with the reason.
@@ -34,7 +37,7 @@ from tocsin_node.raft import _frames
 from tocsin_node.raft._dialer import Dialer, Unreachable
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
-from tocsin_node.raft.errors import AddressInUse, AddressRefused, recovery_advice
+from tocsin_node.raft.errors import AddressInUse, AddressRefused, NodeRemoved, recovery_advice
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 
@@ -56,6 +59,8 @@ SEND_CHUNK_BYTES = 256 * 1024
 LOG_PERIOD_S = 30.0
 # A peer without a link is reported after this long, which leaves time for a restart.
 UNLINKED_WARNING_S = 5.0
+# Retry periods for which the lesser id leaves the call to the greater one.
+LESSER_WAITS = 3
 
 _TLS_HANDSHAKE = 0x16
 # OpenSSL's numbers for what is wrong with a certificate.
@@ -82,6 +87,7 @@ class Refusal(enum.Enum):
     WRONG_CLUSTER = "it belongs to another cluster"
     WRONG_NODE = "it is not the expected node"
     UNKNOWN_NODE = "its node id is not in this cluster's configuration"
+    REMOVED = "it was removed from the cluster"
     OTHER_INCARNATION = "it comes from a different backup restore"
     OTHER_START = "its log has a different first index"
     OTHER_MEMBERS = "it was started with a different list of nodes"
@@ -105,7 +111,7 @@ class Identity:
         cluster: the cluster's incarnation, see DataDir.
         rejoining: its disk was lost, and it has no vote.
         first_index: where its log was made to start; 0: not known.
-        members: ids of all nodes, in order; nodes with other ones count other majorities.
+        members: the founders' ids, in order; nodes with other ones count other majorities.
     """
 
     name: NodeName
@@ -132,11 +138,13 @@ class TransportOptions:
         connect_retry_s: pause between attempts to reach a peer.
         silence_s: a link on which nothing comes for so long is given up. Something is sent on
             every link in a quarter of it.
+        dials_all: whether peers with greater ids are called too.
     """
 
     connect_retry_s: float = 0.2
     silence_s: float = 4.0
     listen: str | None = None
+    dials_all: Callable[[], bool] = lambda: False
 
 
 class Transport(_transport.Transport):  # type: ignore[misc]
@@ -191,7 +199,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._listener: socket.socket | None = None
         self._links: dict[str, _Link] = {}
         self._greeting: dict[_Link, None] = {}  # An ordered set: the oldest comes first.
-        self._callers: list[asyncio.Task[None]] = []
+        self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
         self._watched_at = self._loop.time()
         self._buffer = memoryview(bytearray(RECV_BYTES))
@@ -201,18 +209,34 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     # Life.
 
     def start(self) -> None:
-        """Listens, and begins to call the peers with lesser ids.
+        """Listens, and begins to call the peers.
 
         Raises:
             AddressInUse, AddressRefused: nothing was started.
         """
         self._listener = _listen(self._options.listen or self._members.own.address)
         self._poller.subscribe(self._listener.fileno(), self._accept, READ)
-        for peer in self._members.peers:
-            self._callers.append(self._loop.create_task(self._warn_while_unlinked(peer)))
-            if peer.id < self._members.own.id:
-                self._callers.append(self._loop.create_task(self._call(peer)))
+        self._members.listeners.append(self._follow_members)
+        self._follow_members()
         self._watch()
+
+    def _follow_members(self) -> None:
+        if self._listener is None:
+            return
+        self._call_only(self._members.peers)
+        for node_id, link in list(self._links.items()):
+            if self._members.is_removed(node_id):
+                self.refuse(link, Refusal.REMOVED, node_id, tell=True)
+
+    def _call_only(self, peers: tuple[PeerNode, ...]) -> None:
+        wanted = [(peer, peer.address) for peer in peers]
+        for gone in self._callers.keys() - wanted:
+            for task in self._callers.pop(gone):
+                task.cancel()
+        for peer, address in wanted:
+            if (peer, address) not in self._callers:
+                work = self._warn_while_unlinked(peer), self._call(peer)
+                self._callers[peer, address] = [self._loop.create_task(each) for each in work]
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
         """Sets the contexts for new links."""
@@ -226,9 +250,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def destroy(self) -> None:
         """Ends every link and stops listening; may be called twice."""
-        for task in self._callers:
-            task.cancel()
-        self._callers.clear()
+        self._call_only(())
         if self._watcher is not None:
             self._watcher.cancel()
         for link in [*self._greeting, *self._links.values()]:
@@ -262,9 +284,12 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     async def _call(self, peer: PeerNode) -> None:
         dialer = Dialer(peer.host, peer.port)
+        waited = 0
         try:
             while True:
-                if peer.id not in self._links and not self._is_greeting(peer):
+                waited = 0 if self.is_linked(peer) or self._is_greeting(peer) else waited + 1
+                overdue = waited > LESSER_WAITS and self._options.dials_all()
+                if overdue or (waited and peer.id < self._members.own.id):
                     await self._call_once(peer, dialer)
                 await asyncio.sleep(self._options.connect_retry_s)
         except Exception as error:  # Without this the peer would silently never be called again.
@@ -279,7 +304,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         except Unreachable as error:
             logger.debug("node %s at %s cannot be reached: %s", peer.id, peer.address, error)
             return
-        self._greet(_Link(self, sock, expected=peer))
+        if self.is_linked(peer):  # It called in the meantime.
+            sock.close()
+        else:
+            self._greet(_Link(self, sock, expected=peer))
 
     async def _warn_while_unlinked(self, peer: PeerNode) -> None:
         while True:
@@ -344,8 +372,11 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
             return
-        peer = self._members[hello["node_id"]]
+        peer = self._members.node(hello["node_id"])
         incarnation = _incarnation(hello)
+        if self._is_crossing(link, peer, incarnation):
+            link.close()
+            return
         self._remember(peer, incarnation)
         self._answer_hello(link, peer.id)
         if loss := self.check_hello(peer, hello):
@@ -365,6 +396,26 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._links[peer.id] = link
         self.on_link(peer, incarnation)
         self._onNodeConnected(peer)
+
+    def _is_crossing(self, link: _Link, peer: PeerNode, incarnation: Incarnation) -> bool:
+        """Whether both ends called at once and this is the lesser id's call, which loses."""
+        if link.expected is not None or peer.id > self._members.own.id:
+            return False
+        own = self._links.get(peer.id)
+        if own is None:
+            return self._is_greeting(peer)
+        return own.expected is peer and own.incarnation == incarnation and own.is_lively()
+
+    def refused_by(self, link: _Link, message: Message) -> None:
+        """Handles a peer's refusal. Raises NodeRemoved, which ends this node."""
+        own = self._identity.name
+        if message["reason"] == Refusal.OTHER_FOLDER.name:
+            self.folder_fault = str(message["detail"])
+        self.refuse(link, Refusal.REFUSED_US, f"{message['reason']}: {message['detail']}")
+        # Only a peer that has read this node's hello knows that it means this node.
+        peer = link.node or link.expected
+        if message["reason"] == Refusal.REMOVED.name and peer is not None and link.certified:
+            raise NodeRemoved(own.node_id)
 
     def _answer_hello(self, link: _Link, node_id: str) -> None:
         if link.expected is None:
@@ -410,7 +461,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:
             return Refusal.SECOND_NODE, f"{node_id!r} is this node's own id"
-        if node_id not in self._members:
+        # A certified node may have been added while this one was away.
+        added = self._tls is not None and node_id not in (hello.get("members") or [node_id])
+        if not added and node_id not in (*self._members, *self._members.founding.voters):
             return Refusal.UNKNOWN_NODE, repr(node_id)
         if self._tls is not None and link.certified != NodeName(own.cluster_id, node_id):
             return (
@@ -434,6 +487,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.OTHER_MEMBERS, (
                 f"{', '.join(members)}; ours has {', '.join(self._identity.members)}"
             )
+        if self._members.is_removed(node_id):
+            return Refusal.REMOVED, node_id
         return self._fault_of_folder(node_id, _incarnation(hello), rejoins=rejoins)
 
     def _fault_of_folder(
@@ -747,10 +802,7 @@ class _Link:
     def _take(self, message: Message) -> None:
         kind = message["type"]
         if kind == "refused":
-            detail = f"{message['reason']}: {message['detail']}"
-            if message["reason"] == Refusal.OTHER_FOLDER.name:
-                self._transport.folder_fault = str(message["detail"])
-            self._transport.refuse(self, Refusal.REFUSED_US, detail)
+            self._transport.refused_by(self, message)
         elif (kind == "hello") != (self._step is _Step.HELLO):
             self._transport.refuse(self, Refusal.BAD_FRAME, f"unexpected {kind}", tell=True)
         elif self._step is _Step.HELLO:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin._platform.files import lock, sync, sync_folder
-from tocsin_node.raft.errors import DataDirInUse, WrongDataDir, recovery_advice
+from tocsin_node.raft.errors import DataDirInUse, NodeRemoved, WrongDataDir, recovery_advice
 from tocsin_node.raft.storage.journal import is_untouched
 
 LOCK_NAME = "LOCK"
@@ -27,7 +27,8 @@ IDENTITY_NAME = "identity.json"
 JOURNAL_NAME = "journal"
 SNAPSHOTS_NAME = "snapshots"
 PEERS_NAME = "peers.json"
-IDENTITY_FORMAT = 1
+# Format 2 has the same fields. It only keeps release 0.1.0 from opening the folder.
+IDENTITY_FORMATS = (1, 2)
 
 logger = logging.getLogger(__name__)
 
@@ -78,6 +79,10 @@ class DataDir:
         return bool(self._identity.get("rejoining", False))
 
     @property
+    def downgrade_forbidden(self) -> bool:
+        return bool(self._identity["format"] > 1)
+
+    @property
     def journal_path(self) -> Path:
         return self.path / JOURNAL_NAME
 
@@ -100,7 +105,7 @@ class DataDir:
         """Takes the folder, creating it on the first start.
 
         Args:
-            members: ids of all nodes of the cluster; none: that is for a later start to say.
+            members: ids of the cluster's founders; none: that is for a later start to say.
             cluster_incarnation: for a folder that is made now, from a backup.
             rejoin: the node's folder was lost, and this one is in its place. It must be empty, or
                 hold only what a start without `rejoin` made that never voted nor acknowledged.
@@ -168,6 +173,15 @@ class DataDir:
         """The node has its vote again, for good. Raises OSError."""
         self._keep(rejoining=False)
 
+    def forbid_downgrade(self) -> None:
+        """Makes release 0.1.0 refuse this folder. Raises OSError."""
+        if not self.downgrade_forbidden:
+            self._keep(format=2)
+
+    def mark_removed(self) -> None:
+        """Refuses every later start on this folder. Raises OSError."""
+        self._keep(format=2, removed=True)
+
     def expect_journal(self) -> None:
         """From now on the folder without a journal is no folder of this node. Raises OSError."""
         if not self._identity.get("journal", False):
@@ -227,11 +241,7 @@ def _identify(
     path: Path, *, cluster_id: str, node_id: str, members: list[str], made: dict[str, Any]
 ) -> tuple[Incarnation, dict[str, Any]]:
     """What the folder is; one that is made now is as `made` says."""
-    wanted: dict[str, Any] = {
-        "format": IDENTITY_FORMAT,
-        "cluster_id": cluster_id,
-        "node_id": node_id,
-    }
+    wanted: dict[str, Any] = {"cluster_id": cluster_id, "node_id": node_id}
     file = path / IDENTITY_NAME
     try:
         found = _read_json(file)
@@ -241,17 +251,20 @@ def _identify(
                 f"data folder {path} has a journal but no {IDENTITY_NAME};"
                 f" {recovery_advice(node_id)}"
             ) from None
-        found = wanted | made
+        found = {"format": 1} | wanted | made
     except (OSError, ValueError) as error:
         raise _unreadable(file, error, node_id) from error
-    if not isinstance(found, dict) or {key: found.get(key) for key in wanted} != wanted:
+    readable = isinstance(found, dict) and found.get("format") in IDENTITY_FORMATS
+    if not readable or {key: found.get(key) for key in wanted} != wanted:
         owner = "another format"
-        if isinstance(found, dict) and found.get("format") == IDENTITY_FORMAT:
+        if readable:
             owner = f"node {found.get('node_id')} of cluster {found.get('cluster_id')}"
         raise WrongDataDir(
             f"data folder {path} belongs to {owner}, not to node {node_id} of cluster"
             f" {cluster_id}; check the node's data folder in the configuration"
         )
+    if found.get("removed", False):
+        raise NodeRemoved(node_id)
     known = found.get("members") or members
     if members and members != known:
         # Both lists have majorities that share no node: one elects a leader without what the other
@@ -259,7 +272,7 @@ def _identify(
         raise WrongDataDir(
             f"data folder {path} belongs to a cluster of the nodes {', '.join(known)}, but the"
             f" configuration has {', '.join(members)}: restore the previous list; to change it,"
-            " take a backup and create new data folders with: tocsin restore"
+            " use tocsin cluster member, or create new data folders with: tocsin restore"
         )
     if found.get("journal", False) and not any((path / JOURNAL_NAME).glob("*.seg")):
         raise WrongDataDir(

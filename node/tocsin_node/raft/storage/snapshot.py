@@ -15,17 +15,18 @@ import logging
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
+from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, WrongDataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.journal import Base
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2  # adds the configuration; a file without one is written in format 1
 KEPT = 2
 DIGEST_BYTES = 32
 
@@ -77,6 +78,7 @@ class Snapshot:
     Attributes:
         at, term: log index and term of the last entry it holds.
         digest: of its contents; equal for equal states.
+        configuration: the membership at that entry; None for the founders, and in a backup.
     """
 
     path: Path
@@ -84,6 +86,7 @@ class Snapshot:
     term: int
     size_bytes: int
     digest: bytes
+    configuration: Configuration | None = None
 
     @property
     def base(self) -> Base:
@@ -95,6 +98,7 @@ class _Header(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: str
     at: int
     term: int
+    configuration: Configuration | None = None
 
 
 class SnapshotStore:
@@ -133,7 +137,14 @@ class SnapshotStore:
             raise damage
         return newest
 
-    def write(self, base: Base, chunks: Iterable[bytes], *, path: Path | None = None) -> Snapshot:
+    def write(
+        self,
+        base: Base,
+        chunks: Iterable[bytes],
+        *,
+        path: Path | None = None,
+        configuration: Configuration | None = None,
+    ) -> Snapshot:
         """Writes a snapshot and makes it durable.
 
         Args:
@@ -147,7 +158,7 @@ class SnapshotStore:
             temporary = path.with_name(path.name + ".tmp")
         fd = self._disk.create(temporary)
         try:
-            digest = self._write(fd, base, chunks)
+            digest = self._write(fd, base, chunks, configuration)
             self._disk.sync(fd)
             size = self._disk.size(fd)
         except BaseException:
@@ -155,7 +166,8 @@ class SnapshotStore:
             self._disk.remove(temporary)
             raise
         self._disk.close(fd)
-        return self._name(temporary, Snapshot(temporary, base.at, base.term, size, digest), path)
+        written = Snapshot(temporary, base.at, base.term, size, digest, configuration)
+        return self._name(temporary, written, path)
 
     def read(self, snapshot: Snapshot) -> Iterator[bytes]:
         """Its chunks, each checked; and in the end all of them against the digest.
@@ -202,9 +214,12 @@ class SnapshotStore:
     def close(self, fd: int) -> None:
         self._disk.close(fd)
 
-    def _write(self, fd: int, base: Base, chunks: Iterable[bytes]) -> bytes:
+    def _write(
+        self, fd: int, base: Base, chunks: Iterable[bytes], configuration: Configuration | None
+    ) -> bytes:
+        fields = (self._cluster_id, base.at, base.term)
         header = msgspec.msgpack.encode(
-            _Header(FORMAT_VERSION, self._cluster_id, base.at, base.term)
+            (1, *fields) if configuration is None else (FORMAT_VERSION, *fields, configuration)
         )
         waiting = [_MAGIC, _frame(header), header]
         size = sum(map(len, waiting))
@@ -231,7 +246,7 @@ class SnapshotStore:
         path = path or self._folder / f"{found.at:020d}-{found.term:020d}.snap"
         self._disk.rename(temporary, path)
         self._disk.sync_folder(path.parent)
-        return Snapshot(path, found.at, found.term, found.size_bytes, found.digest)
+        return replace(found, path=path)
 
     def inspect(self, path: Path) -> Snapshot:
         """What header and footer of a file say. Raises as `load`."""
@@ -246,7 +261,7 @@ class SnapshotStore:
         if start < 0 or zlib.crc32(footer[:-4]) != int.from_bytes(footer[-4:], "little"):
             raise SnapshotDamaged(path, max(start, 0), "its footer does not match its checksum")
         _, digest, _ = _FOOTER.unpack(footer)
-        return Snapshot(path, header.at, header.term, size, digest)
+        return Snapshot(path, header.at, header.term, size, digest, header.configuration)
 
     def _read(self, fd: int, path: Path) -> Iterator[bytes]:
         size = self._disk.size(fd)
@@ -270,9 +285,9 @@ class SnapshotStore:
             raise SnapshotDamaged(path, 0, "it has no snapshot header")
         data, offset = self._read_chunk(fd, path, len(_MAGIC), self._disk.size(fd))
         header = msgspec.msgpack.decode(data, type=_Header)
-        if header.format_version != FORMAT_VERSION:
+        if not 1 <= header.format_version <= FORMAT_VERSION:
             raise SnapshotDamaged(
-                path, 0, f"format {header.format_version}; this program reads {FORMAT_VERSION}"
+                path, 0, f"format {header.format_version}; this program reads 1 to {FORMAT_VERSION}"
             )
         if header.cluster_id != self._cluster_id:
             raise WrongDataDir(

@@ -1,0 +1,66 @@
+"""Keeps `Members` equal to the last configuration in this node's log, committed or not."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
+from tocsin_node.raft.members import Members
+from tocsin_node.raft.storage.journal import Journal, LogEntry
+from tocsin_node.raft.storage.snapshot import Snapshot
+
+
+class ConfigurationLog:
+    """The configuration of the snapshot that the log builds on, and those in later entries.
+
+    Args:
+        forbid_downgrade: called before an entry reaches the disk, as release 0.1.0 would skip it.
+    """
+
+    def __init__(
+        self, members: Members, journal: Journal, forbid_downgrade: Callable[[], None]
+    ) -> None:
+        self._members = members
+        self._journal = journal
+        self._forbid_downgrade = forbid_downgrade
+        self._base = members.founding
+        self._base_index = 0
+        self._later: list[tuple[Configuration, int]] = []  # each with the term of its entry
+
+    def load(self, snapshot: Snapshot | None) -> None:
+        """Rebuilds everything, at startup and after a snapshot is installed."""
+        if snapshot is not None:
+            self._base = snapshot.configuration or self._members.founding
+            self._base_index = snapshot.at
+        self._later.clear()
+        self.update(self._journal[position] for position in range(1, len(self._journal)))
+        self._members.commit(self._base)
+
+    def update(self, offered: Iterable[LogEntry]) -> None:
+        """Follows the journal after it was offered entries, which may have replaced others."""
+        self._drop_truncated()
+        for entry, index, term in offered:
+            if entry[:1] != MEMBERSHIP or self._journal.term_at(index) != term:
+                continue
+            if index > max(self._base_index, self._latest().index):
+                self._later.append((Configuration.from_entry(entry), term))
+        latest = self._latest()
+        if latest is not self._members.configuration:
+            self._forbid_downgrade()
+            self._members.use(latest)
+
+    def at(self, index: int) -> Configuration | None:
+        """The configuration in force at an applied index; None for the founders."""
+        earlier = (found for found, _ in reversed(self._later) if found.index <= index)
+        found = next(earlier, self._base)
+        return found if found.index else None
+
+    def _latest(self) -> Configuration:
+        return self._later[-1][0] if self._later else self._base
+
+    def _drop_truncated(self) -> None:
+        while self._later:
+            last, term = self._later[-1]
+            if last.index <= self._journal.first_index or self._journal.term_at(last.index) == term:
+                return
+            self._later.pop()

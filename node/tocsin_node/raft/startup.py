@@ -1,0 +1,37 @@
+"""Decides whether a node may start on an empty data folder, which may be an unmounted disk."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from pathlib import Path
+from typing import Literal
+
+from tocsin_node.raft.errors import StartRefused
+from tocsin_node.raft.storage.datadir import IDENTITY_NAME
+
+StartFlag = Literal["join", "rejoin", "new-cluster"] | None
+
+
+def check_start(
+    folder: Path, node_id: str, founders: Collection[str], flag: StartFlag, *, can_grow: bool
+) -> bool:
+    """Returns whether the node starts without a vote. Raises StartRefused; writes nothing."""
+    empty = not os.access(folder / IDENTITY_NAME, os.F_OK)
+    if flag == "join" and not can_grow:
+        raise StartRefused("--join needs auth: in the cluster file")
+    if flag in ("join", "rejoin"):
+        return empty or flag == "rejoin"
+    if flag == "new-cluster" and not empty:
+        raise StartRefused(f"data folder {folder} is not empty: start without --new-cluster")
+    if empty and node_id not in founders:
+        raise StartRefused(
+            f"data folder {folder} is empty and node {node_id} is not a founder:"
+            " start it with --join"
+        )
+    if empty and can_grow and len(founders) == 1 and flag is None:
+        raise StartRefused(
+            f"data folder {folder} is empty: start once with --new-cluster to create a cluster, or"
+            f" with --rejoin if node {node_id} lost its data and the cluster has other members"
+        )
+    return False
