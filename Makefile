@@ -98,6 +98,7 @@ chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 t
 ifdef SIM
 # The Raft layer on virtual time: new histories for MINUTES=10.
 	$(BIN)/python -m tests.sim.chaos
+	$(BIN)/python -m tests.sim.membership
 else ifdef RAFT
 # The Raft layer alone: a hundred kills of 3 and of 5 nodes, damage, cuts; half an hour.
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)
@@ -106,6 +107,7 @@ else
 # The table comes at the end, whatever the random tests find.
 	@echo 'first random histories and requests: about 15 minutes; random workloads: about 10; then drills: about 40'
 	@set -x; failed=; \
+	$(BIN)/python -m tests.sim.membership || failed=1; \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
 	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule/test_oracle.py \

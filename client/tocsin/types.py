@@ -759,6 +759,8 @@ class Member:
     tzdata_version: str = ""
     unfit_reasons: Sequence[str] = ()  # why it should not lead
     replication_fault: str = ""  # why it is not storing the log; empty if no fault is known
+    learner: bool = False  # it receives the log, but is not counted in the quorum
+    join_progress: str = ""  # what a learner or a rejoining node is waiting for
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -821,6 +823,7 @@ class ClusterStatus:
     process_id: int
     incarnation: str = ""
     restored: Restored | None = None
+    membership_index: int = 0  # log index of the last membership change
     rejoining: bool = False  # the answering node lost its disk, and has no vote yet
     alert_count: int = 0
     dead_letter_count: int = 0

@@ -1,6 +1,6 @@
 """Starts one node of a cluster: flags, configuration, server, signals, exit code.
 
-    0   stopped by SIGTERM or SIGINT
+    0   stopped by SIGTERM or SIGINT, or removed from the cluster
     1   could not start: an address or the data folder is in use, the journal is damaged
     2   wrong flags or a faulty configuration
     70  had to stop: the state machine raised, the disk failed, or a bug showed
@@ -25,11 +25,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
+from tocsin._transport import discovery
 from tocsin_node import gc_tuning
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
 from tocsin_node.log_format import log_to_stderr
 from tocsin_node.loop_monitor import LoopMonitor
 from tocsin_node.raft.engine import Engine, RaftError, StartRefused
+from tocsin_node.raft.errors import OPERATOR_ERRORS, NodeRemoved
+from tocsin_node.raft.startup import check_start
 from tocsin_node.server import Server
 from tocsin_node.web_process import WebProcess
 
@@ -40,6 +43,8 @@ EXIT_FATAL = 70  # EX_SOFTWARE
 
 FIRST_CONTACT_S = 3.0
 FIRST_CONTACT_POLL_S = 0.02
+# A removed node keeps its API open until every client has had time to ask it for the members.
+REMOVED_LINGER_S = discovery.PERIOD + discovery.TIMEOUT
 
 LEVELS = ("debug", "info", "warning", "error")
 
@@ -58,7 +63,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         config = dataclasses.replace(config, data_dir=Path(flags.data_dir).absolute())
     log_to_stderr(flags.log_level or config.log.level, config.log.format)
     try:
-        return asyncio.run(_run(config, flags.node, rejoin=flags.rejoin))
+        folder, can_grow = config.node_data_dir(flags.node), config.auth is not None
+        rejoin = check_start(folder, flags.node, config.founder_ids, flags.start, can_grow=can_grow)
+        return asyncio.run(_run(config, flags.node, rejoin=rejoin))
     except (StartRefused, RaftError) as error:
         return _refuse(error, EXIT_NOT_STARTED)
 
@@ -68,8 +75,15 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+
+    def on_fatal(error: BaseException) -> None:
+        if not isinstance(error, NodeRemoved):
+            _die(error)
+        log.warning("%s; exiting in %g s", error, REMOVED_LINGER_S)
+        loop.call_later(REMOVED_LINGER_S, stop.set)
+
     gc_tuning.none_while_loading()
-    server = Server(config, node_id, on_fatal=_die, rejoin=rejoin)
+    server = Server(config, node_id, on_fatal=on_fatal, rejoin=rejoin)
     await server.start()
     node = server.node
     gc_tuning.set_thresholds()
@@ -123,7 +137,7 @@ def _has_met(engine: Engine) -> bool:
 
 def _die(error: BaseException) -> NoReturn:
     """Ends the process where it stands: nothing after a fatal error may still be acknowledged."""
-    log.critical("fatal: %s", error, exc_info=error)
+    log.critical("fatal: %s", error, exc_info=None if isinstance(error, OPERATOR_ERRORS) else error)
     print(f"error: node stopped: {error}", file=sys.stderr, flush=True)
     logging.shutdown()
     os._exit(EXIT_FATAL)
@@ -153,11 +167,13 @@ def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
         metavar="DIR",
         help="override the cluster file's data_dir; the node uses DIR/<ID>",
     )
-    parser.add_argument(
-        "--rejoin",
-        action="store_true",
-        help="rejoin the cluster with an empty data directory after losing the old one",
-    )
+    start = parser.add_mutually_exclusive_group()
+    for flag, text in (
+        ("rejoin", "rejoin the cluster with an empty data directory after losing the old one"),
+        ("join", "join a running cluster as a new member"),
+        ("new-cluster", "create a cluster of one node that has auth: enabled"),
+    ):
+        start.add_argument(f"--{flag}", dest="start", action="store_const", const=flag, help=text)
     parser.add_argument("--log-level", choices=LEVELS, help="override the cluster file's log.level")
     return parser.parse_args(argv)
 

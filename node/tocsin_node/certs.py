@@ -151,6 +151,16 @@ class Authority:
         self._bundle[self._bundle.index(old)] = self._certificate
         return True
 
+    def issue(self, name: NodeName, *, days: int, hosts: Sequence[str]) -> tuple[bytes, bytes]:
+        """A key and a certificate for a new node, in PEM."""
+        if name.node_id == "ca":
+            raise CertificateError("the node id ca is reserved for the certificate authority")
+        key = ec.generate_private_key(ec.SECP256R1())
+        certificate = _node_certificate(
+            key.public_key(), name, self._certificate, self._key, _validity(days), hosts=hosts
+        )
+        return _key_pem(key), certificate.public_bytes(serialization.Encoding.PEM)
+
     def reissue(self, path: Path, *, days: int, hosts: Sequence[str] | None = None) -> bytes:
         """A new certificate for the same node and key; by default also for the same hosts."""
         try:

@@ -26,7 +26,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationError,
+    model_validator,
+)
 
 from tocsin._input import durations
 from tocsin._input.documents import read, with_lines
@@ -256,6 +263,12 @@ def _written(name: str, value: Any) -> Any:
     return value
 
 
+def _boolean(value: object) -> bool:
+    if str(value).lower() not in ("true", "false"):
+        raise ValueError(_expected(value, "true or false"))
+    return str(value).lower() == "true"
+
+
 Name = Annotated[str, BeforeValidator(_name)]
 Address = Annotated[str, BeforeValidator(_address)]
 Total = Annotated[int | None, BeforeValidator(Bounded(size_bytes, "1MiB", "1024GiB"))]
@@ -287,6 +300,11 @@ class NodeConfig(_Section):
         description="Local IP address to listen on, or `host:port` for each listener, such as "
         '`{api: "10.0.0.1:9000"}`. By default the node listens on all interfaces, except that a '
         "loopback address is used as it is.",
+    )
+    added: Annotated[bool, BeforeValidator(_boolean)] | None = Field(
+        default=None,
+        description="`true` for a node that joined a running cluster. The other entries are the "
+        "founders, which stay listed even after they are removed.",
     )
 
     @property
@@ -582,6 +600,15 @@ class Config:
     def node_ids(self) -> tuple[str, ...]:
         return tuple(node.id for node in self.nodes)
 
+    @property
+    def founder_ids(self) -> tuple[str, ...]:
+        """The initial members. The current ones are in the Raft log."""
+        return tuple(node.id for node in self.nodes if not node.added)
+
+    def advertised(self) -> dict[str, dict[str, str]]:
+        """Addresses by node id and listener."""
+        return {node.id: node.advertised for node in self.nodes}
+
     def node(self, node_id: str) -> NodeConfig:
         """The node of that id.
 
@@ -819,17 +846,36 @@ def _auth(raw: Tree, faults: list[Fault]) -> AuthConfig | None:
     return _validated(AuthConfig, raw if isinstance(raw, dict) else {}, "auth", faults)
 
 
+def parse_node(node_id: str, addresses: Mapping[str, str]) -> NodeConfig:
+    """Validates a new member's id and its addresses by listener. Raises ConfigError."""
+    faults: list[Fault] = []
+    if not set(addresses) <= set(LISTENERS):
+        faults.append(Fault("addresses", f"expected only the keys {', '.join(LISTENERS)}"))
+    known: dict[str, Tree] = {key: addresses[key] for key in LISTENERS if key in addresses}
+    nodes = _nodes([{"id": node_id, **known}], faults, secured=True)
+    if faults:
+        raise ConfigError("invalid member", faults)
+    return nodes[0]
+
+
+def _is_added(node: Tree) -> bool:
+    return isinstance(node, dict) and str(node.get("added")).lower() == "true"
+
+
 def _nodes(raw: Tree, faults: list[Fault], *, secured: bool) -> list[NodeConfig]:
     if not isinstance(raw, list) or not raw:
         faults.append(
             Fault("nodes", _expected(raw, "a list of {id: n1, raft: host:port, api: host:port}"))
         )
         return []
-    if len(raw) not in NODE_COUNTS:
+    founders = len(raw) - sum(map(_is_added, raw))
+    if founders < len(raw) and not secured:
+        faults.append(Fault("nodes", "a node with `added` needs an auth: section"))
+    if founders not in NODE_COUNTS:
         faults.append(
             Fault(
                 "nodes",
-                f"got {len(raw)} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
+                f"got {founders} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
                 "failures than the odd number below it",
             )
         )
@@ -874,6 +920,8 @@ def _check_distinct(raw: list[Tree], faults: list[Fault]) -> None:
         if node_id is not None and ids.setdefault(node_id, f"{path}.id") != f"{path}.id":
             found = f"got {node_id!r}, already used by {ids[node_id]}; expected a unique id"
             faults.append(Fault(f"{path}.id", found))
+        if _is_added(node):
+            continue  # It may have the address of a founder that was removed.
         for key in LISTENERS:
             address = _readable(node.get(key), _address)
             sockets = _sockets(address) if address is not None else []

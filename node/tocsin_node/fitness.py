@@ -145,7 +145,7 @@ class NodeFitness:
                 if peer.fitness is not None
             }
         alarms = [f"node {node_id}: {reason}" for node_id in reasons for reason in reasons[node_id]]
-        if engine.is_serving and own and engine.members.peers:
+        if engine.is_serving and own and not engine.members.alone:
             alarms.append(f"node {self._node_id} should not lead: {ALONE}")
         return alarms
 

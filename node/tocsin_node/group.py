@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable
 
 from tocsin_node.certs import CertificateError, TlsFiles, ensure, node_files
@@ -25,11 +26,14 @@ from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.metrics import Load
 from tocsin_node.raft.engine import (
     Engine,
+    JournalFailed,
     RaftOptions,
     StartRefused,
 )
-from tocsin_node.replica import Replica
+from tocsin_node.replica import Changes, Replica
 from tocsin_node.schedule import ZoneDatabase
+
+_SCHEMA_OF_FIRST_RELEASE = 4
 
 
 class RaftGroup:
@@ -47,11 +51,11 @@ class RaftGroup:
         make_engine: Callable[[Replica], Engine] | None = None,
         zones: ZoneDatabase | None = None,
     ) -> None:
+        own_clock = not isinstance(clock, ClusterClock)
         if not isinstance(clock, ClusterClock):
             clock = ClusterClock(
                 clock or HostClock(),
                 node_id=node_id,
-                members=len(config.nodes),
                 max_skew_ms=config.raft.max_clock_skew_ms,
             )
         self.replica = Replica(config, clock)
@@ -61,7 +65,11 @@ class RaftGroup:
             self.engine = make_engine(self.replica)
         else:
             self.engine = _engine(self.replica, self.fitness, node_id, on_fatal, rejoin=rejoin)
+            self._unsubscribe = self.replica.subscribe(self._follow_schema)
         self.replica.attach(self.engine)
+        if own_clock:
+            self._follow_voters()
+            self.engine.members.listeners.append(self._follow_voters)
         self.leases = Leases(self.replica)
         self.dispatcher = Dispatcher(self.replica, self.leases)
         self.leadership = Leadership(
@@ -89,6 +97,15 @@ class RaftGroup:
             on_fatal=on_fatal,
         )
 
+    def _follow_voters(self) -> None:
+        self.replica.clock.set_voters(self.engine.members.voters)
+
+    def _follow_schema(self, changes: Changes) -> None:
+        if changes.state.schema > _SCHEMA_OF_FIRST_RELEASE:
+            with contextlib.suppress(JournalFailed):  # On a full disk, the next entry tries again.
+                self.engine.forbid_downgrade()
+                self._unsubscribe()
+
     def load(self) -> Load:
         """Worker capacity and backlog, for metrics."""
         workers = self.dispatcher.workers()
@@ -111,7 +128,8 @@ def _engine(
     config = replica.config
     return Engine(
         node_id=node_id,
-        peers=config.raft_addresses(),
+        peers={id_: config.node(id_).raft_address for id_ in config.founder_ids},
+        listed=config.advertised(),
         data_dir=config.node_data_dir(node_id),
         cluster_id=config.cluster_id,
         apply=replica.apply,
@@ -140,6 +158,7 @@ def _raft_options(config: Config) -> RaftOptions:
         disk_margin_bytes=config.raft.disk_min_free_bytes,
         max_batch_ops=config.raft.batch_operations,
         max_batch_bytes=config.raft.batch_bytes,
+        can_grow=config.auth is not None,
     )
 
 

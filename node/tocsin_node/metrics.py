@@ -309,6 +309,8 @@ class Metrics:
         self._slots.labels("free").set(load.slots - load.busy)
         clock = self._replica.clock
         self._clock_known.set(clock.is_known)
+        for node_id in engine.members.committed.removed:
+            self._skew.remove(node_id)
         for node_id in engine.members:
             skew_ms = clock.skew_ms(node_id)
             if skew_ms is not None:

@@ -2,7 +2,7 @@
 
 ca.crt, ca.key      the certificate authority; the key stays off the nodes
 admin.cred          a root admin's credential file
-<id>/cluster.yaml   identical for every node
+<id>/cluster.yaml   identical for every founder; an added node also lists itself
 <id>/certs/         ca.crt, <id>.crt and <id>.key
 """
 
@@ -24,7 +24,7 @@ from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
 from tocsin_node import certs
-from tocsin_node.config import SECTIONS, Config, ConfigError, load, parse
+from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
 
 ADMIN_FILE = "admin.cred"
 CLUSTER_FILE = "cluster.yaml"
@@ -82,6 +82,63 @@ def init(
     except OSError as error:
         raise ProvisionError(f"cannot write {folder}: {error.strerror}") from error
     return config
+
+
+def new_node(node_id: str, host: str) -> NodeConfig:
+    """A node at `HOST[:PORT]` with the standard ports. Raises ProvisionError or ConfigError."""
+    (addresses,) = _nodes([f"{node_id}={host}"])
+    return parse_node(addresses.pop("id"), addresses)
+
+
+def issue(folder: Path, node: NodeConfig, *, days: int, source: Path | None = None) -> list[Path]:
+    """Writes the folder of a node that will join the cluster.
+
+    Args:
+        source: the cluster file to copy; by default the most recently changed one in `folder`.
+
+    Returns:
+        The credential files in `folder` to which the node's address was added.
+
+    Raises:
+        ProvisionError, ConfigError, CertificateError.
+    """
+    authority, home = certs.Authority(folder), folder / node.id
+    files = sorted(folder.glob(f"[!.]*/{CLUSTER_FILE}"), key=lambda path: path.stat().st_mtime)
+    if source is None and not files:
+        raise ProvisionError(f"{folder} has no node folder; name the cluster file with -c")
+    source = source or files[-1]
+    existing = load(source, env={})
+    if home.exists() or node.id in existing.node_ids:
+        raise ProvisionError(f"node {node.id} already exists, and ids are never reused")
+    document = _document(source)
+    founders = [entry for entry in document["nodes"] if entry["id"] in existing.founder_ids]
+    document["nodes"] = [*founders, node.as_file() | {"added": True}]
+    document["raft"] = {**(document.get("raft") or {}), "certs": CERTS_FOLDER}
+    text = yaml.safe_dump(document, sort_keys=False)
+    config = parse(text, path=home.absolute() / CLUSTER_FILE, env={})
+    name = certs.NodeName(config.cluster_id, node.id)
+    key, certificate = authority.issue(name, days=days, hosts=config.hosts()[node.id])
+    found = {path: credentials.read(path) for path in sorted(folder.glob("*.cred"))}
+    ours = {path: old for path, old in found.items() if old.cluster_id == config.cluster_id}
+    try:
+        with tempfile.TemporaryDirectory(dir=folder, prefix=".") as temporary:
+            staged = Path(temporary) / node.id
+            staged.mkdir(mode=0o700)
+            (staged / CERTS_FOLDER).mkdir(mode=0o700)
+            (staged / CLUSTER_FILE).write_text(text)
+            own = certs.node_files(staged / CERTS_FOLDER, node.id)
+            write_private(own.ca, authority.bundle)
+            write_private(own.key, key)
+            write_private(own.cert, certificate)
+            for path, old in ours.items():
+                endpoints = {**old.endpoints, node.id: node.api_address}
+                web = tuple(dict.fromkeys((*old.web, node.web_url)))
+                new = replace(old, endpoints=endpoints, web=web)
+                write_private(path, credentials.dumps(new).encode(), replace=True)
+            staged.rename(home)
+    except OSError as error:
+        raise ProvisionError(f"cannot write {home}: {error.strerror}") from error
+    return list(ours)
 
 
 def renew(folder: Path, *, days: int, config: Config | None = None) -> list[Path]:

@@ -50,10 +50,15 @@ def plan(
         at, incarnation: what was decided where the first folder was made.
 
     Raises:
-        ValueError: `at` lies below what the backup or the floor allows.
+        ValueError: `at` lies below what the backup or the floor allows, or a node is `added`.
         RaftError: the backup is damaged, or of another cluster.
         OSError: it cannot be read.
     """
+    if config.founder_ids != config.node_ids:
+        raise ValueError(
+            f"a restore founds the cluster again: in {config.path}, list exactly the nodes that it"
+            " should have, without `added`"
+        )
     found = backup.inspect(file, cluster_id=config.cluster_id)
     if at is None:
         at = backup.restored_index(found, floor=floor, unix_s=HostClock().wall_ms() // 1_000)

@@ -100,7 +100,7 @@ class Server:
         self._forwarder = Forwarder(group.leadership, dial)
         router = Router(
             group.leadership,
-            config.api_addresses(),
+            group.engine.members.addresses("api"),
             self._forwarder.forward,
             cluster_id=config.cluster_id,
         )

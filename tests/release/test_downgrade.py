@@ -25,6 +25,16 @@ for path in journal.compact(index - 1):
 """
 
 
+def test_the_released_code_refuses_identity_format_2_and_changes_nothing(tmp_path, released):
+    folder = DataDir.claim(tmp_path, cluster_id="c", node_id="n1")
+    folder.forbid_downgrade()
+    folder.release()
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with pytest.raises(AssertionError, match="belongs to another format"):
+        python(released, "-c", RELEASED_WRITER, tmp_path, "3")
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+
+
 @pytest.mark.parametrize("last", [3, 60])
 def test_a_folder_opens_after_a_downgrade_and_an_upgrade(tmp_path, released, last):
     folder = DataDir.claim(tmp_path, cluster_id="c", node_id="n1")

@@ -128,7 +128,9 @@ class InstantEngine:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.node_id = "n1"
-        self.members = Members.from_addresses("n1", dict.fromkeys(replica.config.node_ids, ""))
+        self.members = Members.from_addresses(
+            "n1", replica.config.raft_addresses(), replica.config.advertised()
+        )
         self.leader_id: str | None = "n1"
         self.term = 1
         self.is_serving = True

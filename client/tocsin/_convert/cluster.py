@@ -36,7 +36,8 @@ def from_status(message: cluster_pb2.GetStatusResponse) -> ClusterStatus:
         commit_index=message.commit_index,
         applied_index=message.applied_index,
         has_quorum=message.has_quorum,
-        members=tuple(_from_member(member) for member in message.members),
+        members=tuple(from_member(member) for member in message.members),
+        membership_index=message.membership_index,
         uptime=from_duration(message.uptime),
         cluster_time=optional_time(message, "cluster_time"),
         job_count=message.job_count,
@@ -66,7 +67,7 @@ def _from_restored(message: cluster_pb2.Restored) -> Restored:
     )
 
 
-def _from_member(message: cluster_pb2.Member) -> Member:
+def from_member(message: cluster_pb2.Member) -> Member:
     return Member(
         id=message.id,
         raft_address=message.raft_address,
@@ -78,6 +79,8 @@ def _from_member(message: cluster_pb2.Member) -> Member:
         tzdata_version=message.tzdata_version,
         unfit_reasons=tuple(message.unfit_reasons),
         replication_fault=message.replication_fault,
+        learner=message.learner,
+        join_progress=message.join_progress,
     )
 
 

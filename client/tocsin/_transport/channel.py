@@ -29,6 +29,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
+from tocsin._transport import discovery
 from tocsin._transport import retry as _retry
 from tocsin._transport.credentials import SERVER_NAME, CredentialFile
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
@@ -40,6 +41,7 @@ from tocsin.errors import ApiError, ConfigError, InvalidArgument
 from tocsin.v1 import (
     access_pb2_grpc,
     calendar_pb2_grpc,
+    cluster_pb2,
     cluster_pb2_grpc,
     fence_pb2_grpc,
     job_pb2,
@@ -229,6 +231,8 @@ class Pool:
         self._hint_time = 0.0
         self._learned: set[str] = set()  # nodes known only from hints
         self._silent: set[str] = set()
+        self._removed: set[str] = set()  # former members, which are tried last
+        self._discovery: discovery.Discovery | None = None
 
     async def call(
         self,
@@ -419,7 +423,7 @@ class Pool:
             for name in self.nodes
             if name not in self._learned or self._link(name).is_connected()
         ]
-        names = [name for name in usable if name not in self._silent] or usable
+        names = [name for name in usable if name not in self._silent | self._removed] or usable
         for _ in names:
             self._turn = (self._turn + 1) % len(names)
             if names[self._turn] != avoid:
@@ -468,6 +472,9 @@ class Pool:
         links = [*self._links.values(), *self._retired]
         self._links, self._retired = {}, []
         if self._owner == (os.getpid(), asyncio.get_running_loop()):
+            lookups, self._discovery = self._discovery, None
+            if lookups is not None:
+                await lookups.close()
             for link in links:
                 await link.stubs.channel.close()
 
@@ -477,6 +484,34 @@ class Pool:
             if self._dial_address is None:
                 Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._links, self._retired = owner, {}, []
+            self._discovery = None
+
+    async def _discover(self) -> None:
+        """Learns the members from a connected node. Configured addresses are kept."""
+        if self._owner != (os.getpid(), asyncio.get_running_loop()):
+            return
+        link = self._link(self.pick())
+        if not link.is_connected():
+            link = next((each for each in self._links.values() if each.is_connected()), link)
+        link.calls += 1
+        try:
+            found = await link.stubs.cluster.ListEndpoints(
+                cluster_pb2.ListEndpointsRequest(),
+                timeout=discovery.TIMEOUT,
+                metadata=self._metadata(),
+            )
+        except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+            self.forget(link.node)
+            return
+        finally:
+            link.calls -= 1
+        self._removed = set(found.removed_ids)
+        if not found.membership_index:
+            return
+        for name, address in found.api_addresses.items():
+            if name in self._learned or not (name in self.nodes or address in self.nodes):
+                self.nodes[name] = address
+                self._learned.add(name)
 
     def _link(self, node: str) -> Link:
         self._check_owner()
@@ -488,6 +523,9 @@ class Pool:
         return link
 
     def _new_link(self, node: str) -> Link:
+        # Only a secured cluster changes its members.
+        if self._discovery is None and self._in_use is not None and self._dial_address is None:
+            self._discovery = discovery.Discovery(self._discover)
         address = self.nodes[node]
         on_silence = self._fail_over if self._dial_address is None else None
         return Link(node, address, Stubs(self._open(address)), on_silence)
@@ -594,6 +632,8 @@ class Pool:
         if not again.elsewhere:
             return None
         self.forget(failure.node)
+        if self._discovery is not None:
+            self._discovery.hurry()
         link = self._links.get(failure.node)
         if link is not None and link.failed(timed_out=failure.code == "DEADLINE_EXCEEDED"):
             self._retire(failure.node)

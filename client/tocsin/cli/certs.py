@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from pathlib import Path
+from shlex import quote
 
 import click
 
@@ -62,6 +63,42 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
         raise BadInput(str(error)) from error
     click.echo(f"created a CA and {len(made)} certificates in {folder}, valid for {days} days")
     click.echo(f"put `certs: {folder}` under raft: in {settings.cluster_file}", err=True)
+
+
+@certs.command(short_help="Write the folder of a node that will join the cluster.")
+@click.argument("node_id", metavar="ID")
+@click.argument("host", metavar="HOST[:PORT]")
+@click.option(
+    "--folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    default=".",
+    help="The folder from tocsin cluster init, which holds ca.key.  [default: the current one]",
+)
+@days_option
+@global_options
+@pass_settings
+def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days: int) -> None:
+    """Write a new node's certificate and cluster file into a subfolder named ID.
+
+    Settings are copied from -c, else from the most recently changed cluster file in the folder.
+    The node's address is added to the credential files there. No host is contacted.
+
+    \b
+    Examples:
+      tocsin certs issue n4 d.example --folder prod
+    """
+    need_node("tocsin certs")
+    provision = importlib.import_module("tocsin_node.provision")
+    try:
+        node = provision.new_node(node_id, host)
+        updated = provision.issue(folder, node, days=days, source=settings.config)
+    except provision.ERRORS as error:
+        raise BadInput(str(error)) from error
+    name = node.raft_address.rpartition(":")[0]
+    click.echo(f"Wrote {', '.join(map(str, [folder / node.id, *updated]))}. Next:")
+    click.echo(f"  scp -r {quote(str(folder / node.id))} {quote(f'{name}:tocsin')}")
+    click.echo(f"  tocsin node -c tocsin/cluster.yaml --node {node.id} --join  # on {name}")
+    click.echo(f"  tocsin cluster member add {node.id} {quote(host)} --wait")
 
 
 @certs.command(short_help="Reissue the node certificates from the same CA.")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,6 +15,7 @@ from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.cluster_init import init
+from tocsin.cli.member import member as member_commands
 from tocsin.cli.tzdata import tzdata
 from tocsin.errors import ApiError, NoLeader, Unavailable
 from tocsin.types import Backup, ClusterStatus, Member, NodeRole, Restored
@@ -37,6 +38,7 @@ def cluster() -> None:
     Examples:
       tocsin cluster status
       tocsin cluster backup monday.tocsin
+      tocsin cluster member list
       tocsin cluster leader transfer n2
       tocsin cluster clock trust n2
       tocsin cluster tzdata plan
@@ -44,6 +46,7 @@ def cluster() -> None:
 
 
 cluster.add_command(init)
+cluster.add_command(member_commands)
 cluster.add_command(tzdata)
 
 
@@ -54,6 +57,7 @@ class Node:
     id: str
     api_address: str
     status: ClusterStatus | None
+    learner: bool = False
 
     @property
     def role(self) -> NodeRole:
@@ -74,7 +78,7 @@ def status(ctx: click.Context, settings: Settings) -> None:
     SKEW is how far a node's wall clock is ahead of cluster time. A stuck or rejoining node does
     not count towards the quorum. Each ALARM line needs an operator's attention.
 
-    Exit code: 0 if healthy, 8 if a node is down or rejoining or there is an alarm, 5 if there is
+    Exit code: 0 if healthy, 8 if a node is down or joining or there is an alarm, 5 if there is
     no leader.
 
     \b
@@ -95,7 +99,7 @@ def status(ctx: click.Context, settings: Settings) -> None:
         text=lambda: _print_nodes(nodes, answers, leader),
     )
     if not leader:
-        needed = majority(len(nodes))
+        needed = majority(_voters(nodes))
         raise NoLeader(
             f"no leader: {len(answers)} of {len(nodes)} nodes are reachable, {needed} are needed",
             hint="an election takes a second or two; try again"
@@ -270,11 +274,29 @@ def ask_nodes(settings: Settings) -> list[Node]:
         if all(node_id == address for node_id, address in addresses.items()):
             # Only addresses are known, perhaps of one node only; it knows the others.
             members = client.cluster_status().members
-            addresses = {member.id: member.api_address for member in members}
-            quick = replace(quick, config=None, endpoints=",".join(addresses.values()))
-            with quick.client() as wider:
-                return _ask(wider, addresses, by_address=True)
-        return _ask(client, addresses, by_address=False)
+            return _ask_members(quick, members, [])
+        nodes = _ask(client, addresses, by_address=False)
+    answers = [node.status for node in nodes if node.status is not None]
+    newest = max(answers, key=lambda answer: (answer.term, answer.membership_index), default=None)
+    if newest is None or (
+        {each.id for each in newest.members} >= addresses.keys() and not newest.membership_index
+    ):
+        return nodes
+    return _ask_members(quick, newest.members, nodes)
+
+
+def _ask_members(settings: Settings, members: Sequence[Member], asked: list[Node]) -> list[Node]:
+    """The current members, which a cluster file or a credential file may not list."""
+    found = {node.id: node for node in asked}
+    if addresses := {each.id: each.api_address for each in members if each.id not in found}:
+        wider = replace(settings, config=None, endpoints=",".join(addresses.values()))
+        with wider.client() as client:
+            found |= {node.id: node for node in _ask(client, addresses, by_address=True)}
+    return [replace(found[each.id], learner=each.learner) for each in members]
+
+
+def _voters(nodes: list[Node]) -> int:
+    return sum(not node.learner for node in nodes)
 
 
 def _ask(client: Any, addresses: Mapping[str, str], *, by_address: bool) -> list[Node]:
@@ -350,7 +372,7 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         rows,
         right=[False, False, False, True, True, True, True, True, False, False, True, False, False],
     )
-    click.echo(quorum_words(len(_counting(nodes, leader)), len(nodes)))
+    click.echo(quorum_words(len(_counting(nodes, leader)), _voters(nodes)))
     teller = _teller(nodes, leader)
     click.echo(_work_words(teller))
     click.echo(_clock_words(teller))
@@ -366,6 +388,8 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
 def _role_words(node: Node, member: Member | None) -> str:
     if member is not None and member.replication_fault:
         return "stuck"
+    if node.learner:
+        return "learner"
     rejoining = node.status is not None and node.status.rejoining
     return "rejoining" if rejoining else node.role.lower()
 
@@ -409,7 +433,10 @@ def _counting(nodes: list[Node], leader: str) -> list[Node]:
     return [
         node
         for node in nodes
-        if node.status and not node.status.rejoining and _is_replicating(node, nodes, leader)
+        if node.status
+        and not node.learner
+        and not node.status.rejoining
+        and _is_replicating(node, nodes, leader)
     ]
 
 
@@ -491,7 +518,7 @@ def _status_json(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         "restored": as_json(restored) if restored is not None else None,
         "leaderId": leader,
         "nodesUp": len(_counting(nodes, leader)),
-        "nodesNeeded": majority(len(nodes)),
+        "nodesNeeded": majority(_voters(nodes)),
         "alarms": _alarms(nodes, leader),
         "warnings": list(_teller(nodes, leader).warnings),
         "nodes": [

@@ -57,9 +57,11 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     click.echo("\nCopy each folder to its host:")
     for node_id, host in hosts.items():
         click.echo(f"  scp -r {quote(str(folder / node_id))} {quote(f'{host}:{homes[node_id]}')}")
+    first = " --new-cluster" if len(hosts) == 1 and source is None else ""
     click.echo("\nStart the nodes:")
     for node_id, host in hosts.items():
-        click.echo(f"  tocsin node -c {homes[node_id]}/cluster.yaml --node {node_id}  # on {host}")
+        file = f"{homes[node_id]}/cluster.yaml"
+        click.echo(f"  tocsin node -c {file} --node {node_id}{first}  # on {host}")
     click.echo("\nConnect:")
     click.echo(
         f"  export TOCSIN_CREDENTIALS={quote(str(folder.absolute() / provision.ADMIN_FILE))}"

@@ -48,11 +48,23 @@ _READY = re.compile(r"node (?P<id>\S+) ready: (?P<where>.*)")
 @click.option(
     "--rejoin", is_flag=True, help="Rejoin with an empty data directory after losing the old one."
 )
+@click.option("--join", is_flag=True, help="Join a running cluster as a new member.")
+@click.option(
+    "--new-cluster", is_flag=True, help="Create a cluster of one node with auth; first start only."
+)
 @config_option
 @pass_settings
 @click.pass_context
 def node(
-    ctx: click.Context, settings: Settings, /, *, node_id: str, data_dir: str | None, rejoin: bool
+    ctx: click.Context,
+    settings: Settings,
+    /,
+    *,
+    node_id: str,
+    data_dir: str | None,
+    rejoin: bool,
+    join: bool,
+    new_cluster: bool,
 ) -> None:
     """Run one node of a cluster file until SIGTERM or Ctrl-C.
 
@@ -64,11 +76,13 @@ def node(
     Examples:
       tocsin node --node n1 -c cluster.yaml
       tocsin node --node n1 --rejoin
+      tocsin node --node n4 --join
     """
     need_node("tocsin node")
     main = importlib.import_module("tocsin_node.__main__").main
     arguments = _node_arguments(node_id, settings.cluster_file, data_dir)
-    ctx.exit(main([*arguments, "--rejoin"] if rejoin else arguments))
+    flags = {"--rejoin": rejoin, "--join": join, "--new-cluster": new_cluster}
+    ctx.exit(main([*arguments, *filter(flags.get, flags)]))
 
 
 @click.command(short_help="Start all nodes of a cluster file on this machine.")

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from pathlib import Path
 
 from tocsin import _convert
+from tocsin._convert.cluster import from_member
 from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.types import Backup, ClusterStatus, TzdataApplied, TzdataPlan, TzdataStatus
+from tocsin.types import Backup, ClusterStatus, Member, TzdataApplied, TzdataPlan, TzdataStatus
 from tocsin.v1 import cluster_pb2
 
 
 class ClusterCalls(ServiceCalls):
-    """Status, leadership, backups, clocks and the time zone database."""
+    """Status, members, leadership, backups, clocks and the time zone database."""
 
     async def cluster_status(self, node_id: str | None = None) -> ClusterStatus:
         """The cluster as one node sees it, also without a leader.
@@ -31,6 +32,36 @@ class ClusterCalls(ServiceCalls):
             lambda s: s.cluster.GetStatus, request, within=self.timeout, node=node_id
         )
         return _convert.from_status(response)
+
+    async def list_members(self) -> list[Member]:
+        """The members as the leader sees them, with the progress of those that are joining."""
+        request = cluster_pb2.ListMembersRequest()
+        response = await self._pool.call(
+            lambda s: s.cluster.ListMembers, request, within=self.timeout
+        )
+        return [from_member(member) for member in response.members]
+
+    async def add_member(self, node_id: str, addresses: Mapping[str, str]) -> None:
+        """Adds a learner, which the leader promotes when it is ready. A repeat is harmless.
+
+        Args:
+            addresses: `host:port` by listener, as in the cluster file: at least "raft" and "api".
+
+        Raises:
+            FailedPrecondition: the id or an address is taken, or there already is a learner.
+        """
+        request = cluster_pb2.AddMemberRequest(node_id=node_id, addresses=addresses)
+        await self._pool.call(lambda s: s.cluster.AddMember, request, within=self.timeout)
+
+    async def remove_member(self, node_id: str) -> None:
+        """Removes a node permanently. A repeat is harmless.
+
+        Raises:
+            NotFound: there is no such node.
+            FailedPrecondition: the remaining voters would have no quorum (QUORUM_AT_RISK).
+        """
+        request = cluster_pb2.RemoveMemberRequest(node_id=node_id)
+        await self._pool.call(lambda s: s.cluster.RemoveMember, request, within=self.timeout)
 
     async def transfer_leadership(self, target_id: str = "") -> str:
         """Makes another node the leader; changes wait meanwhile, for three seconds at most.

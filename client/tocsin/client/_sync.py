@@ -29,6 +29,7 @@ from tocsin.types import (
     Job,
     JobAudit,
     JobResult,
+    Member,
     OccurrenceRange,
     Preview,
     Queue,
@@ -528,6 +529,18 @@ class Client:
     def cluster_status(self, node_id: str | None = None) -> ClusterStatus:
         """As AsyncClient.cluster_status."""
         return self._portal.run(self._async.cluster_status(node_id))
+
+    def list_members(self) -> list[Member]:
+        """As AsyncClient.list_members."""
+        return self._portal.run(self._async.list_members())
+
+    def add_member(self, node_id: str, addresses: Mapping[str, str]) -> None:
+        """As AsyncClient.add_member."""
+        self._portal.run(self._async.add_member(node_id, addresses))
+
+    def remove_member(self, node_id: str) -> None:
+        """As AsyncClient.remove_member."""
+        self._portal.run(self._async.remove_member(node_id))
 
     def transfer_leadership(self, target_id: str = "") -> str:
         """As AsyncClient.transfer_leadership."""

@@ -55,6 +55,8 @@ class Member(_message.Message):
     TZDATA_VERSION_FIELD_NUMBER: _builtins.int
     UNFIT_REASONS_FIELD_NUMBER: _builtins.int
     REPLICATION_FAULT_FIELD_NUMBER: _builtins.int
+    LEARNER_FIELD_NUMBER: _builtins.int
+    JOIN_PROGRESS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """As `cluster.yaml` names it."""
     raft_address: _builtins.str
@@ -71,6 +73,10 @@ class Member(_message.Message):
     """Release of its time zone database; empty while it is not known."""
     replication_fault: _builtins.str
     """Why it is not storing the log. Empty for a healthy node and for one that is merely down."""
+    learner: _builtins.bool
+    """It receives the log, but is not counted in the quorum."""
+    join_progress: _builtins.str
+    """What a learner or a rejoining node is waiting for; known to the leader alone."""
     @_builtins.property
     def clock_skew(self) -> _duration_pb2.Duration:
         """Its wall clock less cluster time, as the answering node measured it; absent if it could not."""
@@ -92,14 +98,216 @@ class Member(_message.Message):
         tzdata_version: _builtins.str = ...,
         unfit_reasons: _abc.Iterable[_builtins.str] | None = ...,
         replication_fault: _builtins.str = ...,
+        learner: _builtins.bool = ...,
+        join_progress: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["clock_skew", b"clock_skew"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "replication_fault", b"replication_fault", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "join_progress", b"join_progress", "learner", b"learner", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "replication_fault", b"replication_fault", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Member: _TypeAlias = Member  # noqa: Y015
+
+@_typing.final
+class ListEndpointsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEndpointsRequest: _TypeAlias = ListEndpointsRequest  # noqa: Y015
+
+@_typing.final
+class ListEndpointsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ApiAddressesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    API_ADDRESSES_FIELD_NUMBER: _builtins.int
+    REMOVED_IDS_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    membership_index: _builtins.int
+    """Log index of the last membership change; 0 if there has been none."""
+    @_builtins.property
+    def api_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """`host:port` by node id."""
+
+    @_builtins.property
+    def removed_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Former members."""
+
+    def __init__(
+        self,
+        *,
+        api_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        removed_ids: _abc.Iterable[_builtins.str] | None = ...,
+        membership_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_addresses", b"api_addresses", "membership_index", b"membership_index", "removed_ids", b"removed_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEndpointsResponse: _TypeAlias = ListEndpointsResponse  # noqa: Y015
+
+@_typing.final
+class ListMembersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListMembersRequest: _TypeAlias = ListMembersRequest  # noqa: Y015
+
+@_typing.final
+class ListMembersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
+        """In the order in which they joined."""
+
+    def __init__(
+        self,
+        *,
+        members: _abc.Iterable[Global___Member] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListMembersResponse: _TypeAlias = ListMembersResponse  # noqa: Y015
+
+@_typing.final
+class AddMemberRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AddressesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    """An id that this cluster has never used."""
+    @_builtins.property
+    def addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """`host:port` by listener, as under `nodes:` in `cluster.yaml`. `raft` and `api` are required."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+        addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddMemberRequest: _TypeAlias = AddMemberRequest  # noqa: Y015
+
+@_typing.final
+class AddMemberResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AddMemberResponse: _TypeAlias = AddMemberResponse  # noqa: Y015
+
+@_typing.final
+class RemoveMemberRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    """A voter or the learner."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveMemberRequest: _TypeAlias = RemoveMemberRequest  # noqa: Y015
+
+@_typing.final
+class RemoveMemberResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveMemberResponse: _TypeAlias = RemoveMemberResponse  # noqa: Y015
 
 @_typing.final
 class GetStatusRequest(_message.Message):
@@ -145,6 +353,7 @@ class GetStatusResponse(_message.Message):
     ALERT_COUNT_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """As `cluster.yaml` names it."""
     node_id: _builtins.str
@@ -186,6 +395,8 @@ class GetStatusResponse(_message.Message):
     """Jobs that have not succeeded in time or that the leader cannot plan, see `Job.alert`."""
     dead_letter_count: _builtins.int
     """Runs that are kept as FAILED."""
+    membership_index: _builtins.int
+    """Log index of the last membership change; 0 if there has been none."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """By id."""
@@ -240,10 +451,11 @@ class GetStatusResponse(_message.Message):
         alert_count: _builtins.int = ...,
         dead_letter_count: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        membership_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_time", b"cluster_time", "restored", b"restored", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "membership_index", b"membership_index", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -69,6 +69,26 @@ class ClusterServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataResponse.FromString,
                 _registered_method=True)
+        self.ListEndpoints = channel.unary_unary(
+                '/tocsin.v1.ClusterService/ListEndpoints',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
+                _registered_method=True)
+        self.ListMembers = channel.unary_unary(
+                '/tocsin.v1.ClusterService/ListMembers',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersResponse.FromString,
+                _registered_method=True)
+        self.AddMember = channel.unary_unary(
+                '/tocsin.v1.ClusterService/AddMember',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.AddMemberRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.AddMemberResponse.FromString,
+                _registered_method=True)
+        self.RemoveMember = channel.unary_unary(
+                '/tocsin.v1.ClusterService/RemoveMember',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServiceServicer(object):
@@ -128,6 +148,36 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListEndpoints(self, request, context):
+        """The API addresses that the asked node knows. Clients poll it to follow membership changes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListMembers(self, request, context):
+        """The members as the leader sees them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AddMember(self, request, context):
+        """Adds a learner, which the leader promotes when it is ready. A repeat is harmless. Reasons:
+        INVALID_MEMBER, MEMBER_CONFLICT, MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveMember(self, request, context):
+        """Removes a member permanently. A repeat is harmless. Reasons: MEMBER_NOT_FOUND,
+        MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -165,6 +215,26 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ApplyTzdata,
                     request_deserializer=tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataResponse.SerializeToString,
+            ),
+            'ListEndpoints': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEndpoints,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.SerializeToString,
+            ),
+            'ListMembers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListMembers,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersResponse.SerializeToString,
+            ),
+            'AddMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddMember,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.AddMemberRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.AddMemberResponse.SerializeToString,
+            ),
+            'RemoveMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveMember,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.RemoveMemberRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.RemoveMemberResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -356,6 +426,114 @@ class ClusterService(object):
             '/tocsin.v1.ClusterService/ApplyTzdata',
             tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataRequest.SerializeToString,
             tocsin_dot_v1_dot_cluster__pb2.ApplyTzdataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEndpoints(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/ListEndpoints',
+            tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListMembers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/ListMembers',
+            tocsin_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.ListMembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/AddMember',
+            tocsin_dot_v1_dot_cluster__pb2.AddMemberRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.AddMemberResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/RemoveMember',
+            tocsin_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
             options,
             channel_credentials,
             insecure,

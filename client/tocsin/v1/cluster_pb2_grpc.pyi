@@ -54,6 +54,18 @@ class ClusterServiceStub:
     on every member. Reasons: TZDATA_NOT_EVERYWHERE names the others (`nodes`), TZDATA_TOO_OLD,
     WIDE_CHANGE_IN_PROGRESS. A repeat is harmless, and answers with the same change.
     """
+    ListEndpoints: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEndpointsRequest, _cluster_pb2.ListEndpointsResponse]
+    """The API addresses that the asked node knows. Clients poll it to follow membership changes."""
+    ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
+    """The members as the leader sees them."""
+    AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
+    """Adds a learner, which the leader promotes when it is ready. A repeat is harmless. Reasons:
+    INVALID_MEMBER, MEMBER_CONFLICT, MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK.
+    """
+    RemoveMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]
+    """Removes a member permanently. A repeat is harmless. Reasons: MEMBER_NOT_FOUND,
+    MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
+    """
 
 @_typing.type_check_only
 class ClusterServiceAsyncStub(ClusterServiceStub):
@@ -80,6 +92,18 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Plans with the release of the leader from now on; a wide change brings it to the jobs. Needs it
     on every member. Reasons: TZDATA_NOT_EVERYWHERE names the others (`nodes`), TZDATA_TOO_OLD,
     WIDE_CHANGE_IN_PROGRESS. A repeat is harmless, and answers with the same change.
+    """
+    ListEndpoints: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEndpointsRequest, _cluster_pb2.ListEndpointsResponse]  # type: ignore[assignment]
+    """The API addresses that the asked node knows. Clients poll it to follow membership changes."""
+    ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
+    """The members as the leader sees them."""
+    AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
+    """Adds a learner, which the leader promotes when it is ready. A repeat is harmless. Reasons:
+    INVALID_MEMBER, MEMBER_CONFLICT, MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK.
+    """
+    RemoveMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]  # type: ignore[assignment]
+    """Removes a member permanently. A repeat is harmless. Reasons: MEMBER_NOT_FOUND,
+    MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
     """
 
 class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -146,6 +170,42 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Plans with the release of the leader from now on; a wide change brings it to the jobs. Needs it
         on every member. Reasons: TZDATA_NOT_EVERYWHERE names the others (`nodes`), TZDATA_TOO_OLD,
         WIDE_CHANGE_IN_PROGRESS. A repeat is harmless, and answers with the same change.
+        """
+
+    @_abc_1.abstractmethod
+    def ListEndpoints(
+        self,
+        request: _cluster_pb2.ListEndpointsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListEndpointsResponse, _abc.Awaitable[_cluster_pb2.ListEndpointsResponse]]:
+        """The API addresses that the asked node knows. Clients poll it to follow membership changes."""
+
+    @_abc_1.abstractmethod
+    def ListMembers(
+        self,
+        request: _cluster_pb2.ListMembersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListMembersResponse, _abc.Awaitable[_cluster_pb2.ListMembersResponse]]:
+        """The members as the leader sees them."""
+
+    @_abc_1.abstractmethod
+    def AddMember(
+        self,
+        request: _cluster_pb2.AddMemberRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.AddMemberResponse, _abc.Awaitable[_cluster_pb2.AddMemberResponse]]:
+        """Adds a learner, which the leader promotes when it is ready. A repeat is harmless. Reasons:
+        INVALID_MEMBER, MEMBER_CONFLICT, MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK.
+        """
+
+    @_abc_1.abstractmethod
+    def RemoveMember(
+        self,
+        request: _cluster_pb2.RemoveMemberRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveMemberResponse, _abc.Awaitable[_cluster_pb2.RemoveMemberResponse]]:
+        """Removes a member permanently. A repeat is harmless. Reasons: MEMBER_NOT_FOUND,
+        MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
         """
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -107,6 +107,9 @@ class ClusterClock:
 
     # Told by the log, the links and the elections.
 
+    def set_voters(self, node_ids: tuple[str, ...]) -> None:
+        self._time.set_voters(node_ids)
+
     def observe(self, stamp_ms: int) -> None:
         """Takes note of an entry's stamp, so that time goes on from there under a new leader."""
         self._time.observe(stamp_ms)

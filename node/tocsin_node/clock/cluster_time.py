@@ -24,7 +24,7 @@ host is suspended; all others UTC. An offset is wall time minus steady time.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 # A measurement, or a majority that rests on it, counts for so long.
@@ -86,7 +86,7 @@ class ClusterTime:
 
     Args:
         node_id: this node, whose own wall clock counts as one among all.
-        members: how many members the cluster has.
+        members: how many members the cluster has, until `set_voters` is called.
         max_skew_ms: wall clocks that are within it agree.
     """
 
@@ -96,6 +96,7 @@ class ClusterTime:
         self.trusted_node = ""  # with Source.TRUSTED
         self.stepped_ms = 0  # by how much cluster time was ever set forward while this node led
         self._members = members
+        self._voters: Collection[str] | None = None
         self._max_skew_ms = max_skew_ms
         self._samples: dict[str, Sample] = {}
         self._floor_ms = 0
@@ -109,6 +110,10 @@ class ClusterTime:
         self._cap: Sample | None = None  # no cluster time beyond this, while it is fresh
 
     # What comes in.
+
+    def set_voters(self, node_ids: Collection[str]) -> None:
+        """From now on, only these members' wall clocks count towards a majority."""
+        self._members, self._voters = len(node_ids), node_ids
 
     def observe(self, stamp_ms: int) -> None:
         """Takes note of an entry's stamp: cluster time never goes back before it."""
@@ -231,7 +236,11 @@ class ClusterTime:
 
     def majority(self, at_ms: int, wall_ms: int) -> Majority | None:
         """The members that agree, if they are a majority of all; the largest such group."""
-        offsets = sorted((offset, name) for name, offset in self._offsets(at_ms, wall_ms).items())
+        offsets = sorted(
+            (offset, name)
+            for name, offset in self._offsets(at_ms, wall_ms).items()
+            if self._voters is None or name in self._voters
+        )
         found: list[tuple[int, str]] = []
         for first, (lowest, _) in enumerate(offsets):
             group = [item for item in offsets[first:] if item[0] - lowest <= self._max_skew_ms]

@@ -82,7 +82,9 @@ class EmbeddedEngine:
         self.node_id = node_id
         self.replica = replica
         self._log = log
-        self.members = Members.from_addresses(node_id, dict.fromkeys(log.node_ids, ""))
+        self.members = Members.from_addresses(
+            node_id, dict.fromkeys(log.node_ids, ""), replica.config.advertised()
+        )
         self._subscribers: list[Callable[[LeaderEvent], None]] = []
 
     @property

@@ -578,6 +578,7 @@ class Engine:
                 has_vote=core is None or core.rejoin.has_vote(node),
                 fitness=None if core is None or core.clocks is None else core.clocks.of(node),
                 replication_fault="" if core is None else core.replication_fault(node),
+                join_progress=self.membership.waiting_for(node.id) if self.is_serving else "",
             )
             for node in self.members.peers
         ]

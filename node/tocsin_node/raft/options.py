@@ -94,7 +94,8 @@ class PeerStatus:
     `schema` is how much of the language of commands it said it understands; None: it was not linked
     since this node started. `has_vote`: its disk was not lost, or it has caught up since. `fitness`
     is what it said of itself lately; None: it did not. `replication_fault` explains why it is not
-    storing the log; it is empty for a healthy node and for one that is merely down.
+    storing the log; it is empty for a healthy node and for one that is merely down. `join_progress`
+    is what a learner or a rejoining node is waiting for; only a leader knows it.
     """
 
     id: str
@@ -104,3 +105,4 @@ class PeerStatus:
     has_vote: bool = True
     fitness: Fitness | None = None
     replication_fault: str = ""
+    join_progress: str = ""

@@ -22,8 +22,6 @@ from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
 from tocsin_node.raft.engine import (
     DiskFull,
-    PeerStatus,
-    Role,
     SnapshotFailed,
     TransferFailed,
     TransferReason,
@@ -33,6 +31,7 @@ from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.counts import restrict_status
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.members import MemberMethods
 from tocsin_node.service.routing import LeaderStatus
 from tocsin_node.slicing import TimeSlice
 
@@ -44,14 +43,8 @@ BACKUP_CHUNK_BYTES = 1024 * 1024
 
 log = logging.getLogger(__name__)
 
-_ROLES = {
-    Role.FOLLOWER: cluster_pb2.NODE_ROLE_FOLLOWER,
-    Role.CANDIDATE: cluster_pb2.NODE_ROLE_CANDIDATE,
-    Role.LEADER: cluster_pb2.NODE_ROLE_LEADER,
-}
 
-
-class ClusterService:
+class ClusterService(MemberMethods):
     """Args:
     folder: where a backup may lie while it is sent; the node removes what is left at its start.
     worker_count: sessions that this node serves now.
@@ -82,8 +75,8 @@ class ClusterService:
     ) -> cluster_pb2.GetStatusResponse:
         replica, engine, state = self._replica, self._replica.engine, self._replica.state
         config = replica.config
-        peers = {peer.id: peer for peer in engine.peer_status()}
-        up = 1 + sum(peer.reachable for peer in peers.values())
+        members = self._members(self._standing.leader_id)
+        up = sum(member.reachable and not member.learner for member in members)
         response = cluster_pb2.GetStatusResponse(
             cluster_id=config.cluster_id,
             node_id=self._standing.node_id,
@@ -92,6 +85,8 @@ class ClusterService:
             commit_index=engine.commit_index,
             applied_index=engine.applied_index,
             has_quorum=up >= engine.members.quorum,
+            members=members,
+            membership_index=engine.members.configuration.index,
             job_count=len(state.jobs),
             active_run_count=len(state.waiting) + len(state.leases),
             worker_count=self._worker_count(),
@@ -117,8 +112,6 @@ class ClusterService:
             response.clock_source, response.trusted_node = state.base.source, state.base.node_id
         response.uptime.FromMilliseconds(replica.clock.elapsed_ms() - self._began_ms)
         _convert.put_time(response.cluster_time, replica.clock.now_ms())
-        for node_id in engine.members:
-            self._member(response.members.add(), node_id, peers.get(node_id))
         await restrict_status(response, state, context.caller, TimeSlice(self._replica.clock))
         return response
 
@@ -171,29 +164,6 @@ class ClusterService:
         self, request: cluster_pb2.ApplyTzdataRequest, context: CallContext
     ) -> cluster_pb2.ApplyTzdataResponse:
         return await self._tzdata.apply(timeout=context.timeout_s())
-
-    def _member(self, proto: cluster_pb2.Member, node_id: str, peer: PeerStatus | None) -> None:
-        engine, node = self._replica.engine, self._replica.config.node(node_id)
-        proto.id = node_id
-        proto.raft_address = node.raft_address
-        proto.api_address = node.api_address
-        skew_ms = self._replica.clock.skew_ms(node_id)
-        if skew_ms is not None:
-            proto.clock_skew.FromMilliseconds(skew_ms)
-        fitness = engine.fitness() if peer is None else peer.fitness
-        if fitness is not None:
-            proto.tzdata_version = fitness.tzdata
-            proto.unfit_reasons.extend(fitness.reasons)
-        if peer is None:
-            proto.role = _ROLES[engine.role]
-            proto.reachable = True
-            proto.match_index = engine.last_index if engine.role is Role.LEADER else 0
-            return
-        leads = self._standing.leader_id == node_id
-        proto.role = cluster_pb2.NODE_ROLE_LEADER if leads else cluster_pb2.NODE_ROLE_FOLLOWER
-        proto.reachable = peer.reachable
-        proto.replication_fault = peer.replication_fault
-        proto.match_index = peer.match_index or 0
 
     # -- leadership ------------------------------------------------------------------------------
 

@@ -122,6 +122,10 @@ _ROWS = (
         Route.LEADER,
         p.recorded_admin(lambda request: request.target_id),
     ),
+    Method("ClusterService/ListEndpoints", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method("ClusterService/ListMembers", Effect.READ, Route.LEADER, p.MONITOR),
+    Method("ClusterService/AddMember", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("ClusterService/RemoveMember", Effect.WRITE, Route.LEADER, p.ADMIN),
     Method("ClusterService/StreamSnapshot", Effect.READ, Route.LOCAL, p.BACKUP),
     Method(
         "ClusterService/TrustClock",

@@ -30,6 +30,7 @@ from tocsin_node.raft.engine import (
     TransferFailed,
     TransferReason,
 )
+from tocsin_node.raft.errors import ChangeRefused
 from tocsin_node.replica import Refused
 
 DOMAIN = "tocsin.v1"
@@ -160,6 +161,10 @@ ANSWERS: Mapping[str, Answer] = {
     "DEADLINE_PASSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     # What the nodes say.
     "MEMBER_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Member")),
+    "INVALID_MEMBER": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
+    "MEMBER_CONFLICT": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "MEMBERSHIP_FIXED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "QUORUM_AT_RISK": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "CHANGE_IN_PROGRESS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TARGET_NOT_CAUGHT_UP": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TARGET_NOT_FIT": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
@@ -208,6 +213,8 @@ def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None
     if isinstance(error, OperationTooLarge):
         detail = {"limit_bytes": str(error.limit_bytes)}
         return RequestError("PAYLOAD_TOO_LARGE", str(error), detail=detail)
+    if isinstance(error, ChangeRefused):
+        return RequestError(error.reason.value, str(error))
     if isinstance(error, TransferFailed):
         return RequestError(_TRANSFER_REASONS[error.reason], str(error))
     if isinstance(error, SnapshotFailed):

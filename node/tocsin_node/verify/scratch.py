@@ -67,6 +67,8 @@ class Scratch:
     def start_node(self, node_id: str, *flags: str) -> int:
         """Starts a node and returns its process id."""
         arguments = ["-m", "tocsin_node", "--node", node_id, "-c", str(self.config_of(node_id))]
+        if self.credentials and len(self.node_ids) == 1 and node_id not in self.processes:
+            arguments.append("--new-cluster")
         return self.start(node_id, [*arguments, *flags])
 
     def config_of(self, node_id: str) -> Path:

@@ -129,7 +129,7 @@ class WorkerService:
         """Where to go instead; to nobody while this node knows none but itself."""
         engine = self.replica.engine
         frame = worker_pb2.SessionResponse(redirect=worker_pb2.Redirect(term=engine.term))
-        addresses = self.replica.config.api_addresses()
+        addresses = engine.members.addresses("api")
         leader_id = engine.leader_id
         if leader_id is not None and leader_id != engine.node_id and leader_id in addresses:
             frame.redirect.leader_id = leader_id

@@ -1,0 +1,146 @@
+"""`tocsin cluster member`: lists, adds and removes nodes of a running cluster."""
+
+from __future__ import annotations
+
+import importlib
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin.cli import _complete, _output
+from tocsin.cli._files import BadInput
+from tocsin.cli._json import as_json
+from tocsin.cli._needs_node import need_node
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.types import Member
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+POLL_S = 0.5
+
+
+@click.group()
+@global_options
+def member() -> None:
+    """List, add and remove nodes.
+
+    \b
+    Examples:
+      tocsin cluster member list
+      tocsin cluster member add n4 d.example
+      tocsin cluster member remove n1
+    """
+
+
+@member.command("list", short_help="List the members and the progress of joining nodes.")
+@global_options
+@pass_settings
+def list_(settings: Settings) -> None:
+    """List the members as the leader sees them. LAG is in log entries.
+
+    \b
+    Examples:
+      tocsin cluster member list
+    """
+    with settings.client() as client:
+        _show(settings, client.list_members())
+
+
+@member.command(short_help="Add a node as a learner, which becomes a voter when it is ready.")
+@click.argument("node_id", metavar="ID")
+@click.argument("host", metavar="HOST[:PORT]")
+@click.option("--wait", is_flag=True, help="Report progress until the node is a voter.")
+@global_options
+@pass_settings
+def add(settings: Settings, /, *, node_id: str, host: str, wait: bool) -> None:
+    """Add a node as a learner. The leader makes it a voter once it has caught up.
+
+    Use the same ID and HOST as for tocsin certs issue, and start the node with --join, before or
+    after this command. Repeating the command is safe.
+
+    \b
+    Examples:
+      tocsin cluster member add n4 d.example --wait
+    """
+    need_node("tocsin cluster member add")
+    provision = importlib.import_module("tocsin_node.provision")
+    try:
+        node = provision.new_node(node_id, host)
+    except provision.ERRORS as error:
+        raise BadInput(str(error)) from error
+    with settings.client() as client:
+        client.add_member(node.id, node.advertised)
+        _show(settings, _until_voter(client, node.id) if wait else client.list_members())
+
+
+@member.command(short_help="Remove a node permanently.")
+@click.argument("node_id", metavar="ID", shell_complete=_complete.nodes)
+@global_options
+@pass_settings
+def remove(settings: Settings, /, *, node_id: str) -> None:
+    """Remove a node, whether or not it is running. Its id can never be used again.
+
+    A leader hands over first, and a running node exits. The change is refused unless a majority
+    of the remaining voters is up to date. Repeating the command is safe.
+
+    \b
+    Examples:
+      tocsin cluster member remove n1
+    """
+    with settings.client() as client:
+        client.remove_member(node_id)
+        _show(settings, client.list_members())
+
+
+def _until_voter(client: Client, node_id: str) -> Sequence[Member]:
+    reported = ""
+    while True:
+        members = client.list_members()
+        found = next((each for each in members if each.id == node_id), None)
+        if found is None:
+            raise click.ClickException(f"node {node_id} was removed before it became a voter")
+        if not found.learner and not found.join_progress:
+            return members
+        lag = f" ({_lag(found, members)} entries behind)" if found.match_index else ""
+        if (progress := f"{node_id}: {found.join_progress}{lag}") != reported:
+            _output.note(progress)
+            reported = progress
+        time.sleep(POLL_S)
+
+
+def _lag(one: Member, members: Sequence[Member]) -> int:
+    return max(each.match_index for each in members) - one.match_index
+
+
+def _show(settings: Settings, members: Sequence[Member]) -> None:
+    if settings.output == "name":
+        for each in members:
+            click.echo(_output.safe(each.id))
+        return
+    _output.show_object(
+        settings,
+        lambda: {"members": [as_json(each) for each in members]},
+        name="",
+        text=lambda: _print_table(members),
+    )
+
+
+def _print_table(members: Sequence[Member]) -> None:
+    rows = [
+        [
+            each.id,
+            "learner" if each.learner else each.role.lower(),
+            each.raft_address,
+            each.api_address,
+            str(_lag(each, members)) if each.match_index else "-",
+            each.join_progress or each.replication_fault or ("ok" if each.reachable else "down"),
+        ]
+        for each in members
+    ]
+    _output.table(["NODE", "ROLE", "RAFT", "API", "LAG", "STATUS"], rows)
+    voters = sum(not each.learner for each in members)
+    if voters % 2 == 0:
+        _output.note(f"note: {voters} voters tolerate no more failures than {voters - 1}")

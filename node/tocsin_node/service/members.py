@@ -1,0 +1,119 @@
+"""The ClusterService methods that list, add and remove members."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from tocsin._transport.addresses import is_loopback
+from tocsin.v1 import cluster_pb2
+from tocsin_node.admission import RequestError, shown
+from tocsin_node.config import ConfigError, parse_node
+from tocsin_node.core.command import RecordAction, RequestKey
+from tocsin_node.raft.engine import Role
+from tocsin_node.replica import Replica
+from tocsin_node.service.context import CallContext
+
+_ROLES = {
+    Role.FOLLOWER: cluster_pb2.NODE_ROLE_FOLLOWER,
+    Role.CANDIDATE: cluster_pb2.NODE_ROLE_CANDIDATE,
+    Role.LEADER: cluster_pb2.NODE_ROLE_LEADER,
+}
+
+
+class MemberMethods:
+    """A base class of `ClusterService`."""
+
+    _replica: Replica
+
+    async def ListEndpoints(  # noqa: N802
+        self, request: cluster_pb2.ListEndpointsRequest, context: CallContext
+    ) -> cluster_pb2.ListEndpointsResponse:
+        members = self._replica.engine.members
+        return cluster_pb2.ListEndpointsResponse(
+            api_addresses=members.addresses("api"),
+            removed_ids=members.committed.removed,
+            membership_index=members.configuration.index,
+        )
+
+    async def ListMembers(  # noqa: N802
+        self, request: cluster_pb2.ListMembersRequest, context: CallContext
+    ) -> cluster_pb2.ListMembersResponse:
+        engine = self._replica.engine
+        await engine.read_barrier(timeout=context.timeout_s())
+        return cluster_pb2.ListMembersResponse(members=self._members(engine.leader_id))
+
+    async def AddMember(  # noqa: N802
+        self, request: cluster_pb2.AddMemberRequest, context: CallContext
+    ) -> cluster_pb2.AddMemberResponse:
+        self._require_auth()
+        engine = self._replica.engine
+        try:
+            node = parse_node(request.node_id, request.addresses)
+        except ConfigError as error:
+            raise RequestError("INVALID_MEMBER", str(error)) from None
+        if is_loopback(node.raft_address) != is_loopback(engine.members.own.address):
+            raise RequestError(
+                "INVALID_MEMBER",
+                f"only one of {node.raft_address} and the leader's {engine.members.own.address} is"
+                " a loopback address, which other hosts cannot reach",
+            )
+        record = self._recorder(f"{node.id} {node.raft_address}", context)
+        await engine.membership.add(
+            node.id, node.advertised, timeout=context.timeout_s(), record=record
+        )
+        return cluster_pb2.AddMemberResponse()
+
+    async def RemoveMember(  # noqa: N802
+        self, request: cluster_pb2.RemoveMemberRequest, context: CallContext
+    ) -> cluster_pb2.RemoveMemberResponse:
+        self._require_auth()
+        engine, node_id = self._replica.engine, request.node_id
+        if node_id not in (*engine.members, *engine.members.configuration.removed):
+            raise RequestError("MEMBER_NOT_FOUND", f"there is no node {shown(node_id)}")
+        await engine.membership.remove(
+            node_id, timeout=context.timeout_s(), record=self._recorder(node_id, context)
+        )
+        return cluster_pb2.RemoveMemberResponse()
+
+    def _require_auth(self) -> None:
+        if self._replica.config.auth is None:
+            raise RequestError(
+                "MEMBERSHIP_FIXED",
+                "changing members needs auth: in the cluster file; see tocsin cluster init --from",
+            )
+
+    def _recorder(self, target: str, context: CallContext) -> Callable[[], Awaitable[object]]:
+        """Writes the access log. That needs schema 5, so no change reaches an older release."""
+        action = RecordAction(RequestKey("", b"", actor=context.actor()), target)
+        return lambda: self._replica.execute(action, timeout=context.timeout_s(), reserved=True)
+
+    def _members(self, leader_id: str | None) -> list[cluster_pb2.Member]:
+        engine = self._replica.engine
+        members, peers = engine.members, {peer.id: peer for peer in engine.peer_status()}
+        found = []
+        for node_id in members:
+            proto = cluster_pb2.Member(
+                id=node_id,
+                raft_address=members[node_id].address,
+                api_address=members.addresses("api")[node_id],
+                learner=node_id not in members.voters,
+            )
+            found.append(proto)
+            if (skew_ms := self._replica.clock.skew_ms(node_id)) is not None:
+                proto.clock_skew.FromMilliseconds(skew_ms)
+            peer = peers.get(node_id)
+            fitness = engine.fitness() if peer is None else peer.fitness
+            if fitness is not None:
+                proto.tzdata_version = fitness.tzdata
+                proto.unfit_reasons.extend(fitness.reasons)
+            if peer is None:
+                proto.role = _ROLES[engine.role]
+                proto.reachable = True
+                proto.match_index = engine.last_index if engine.role is Role.LEADER else 0
+                continue
+            proto.role = _ROLES[Role.LEADER if node_id == leader_id else Role.FOLLOWER]
+            proto.reachable = peer.reachable
+            proto.replication_fault = peer.replication_fault
+            proto.match_index = peer.match_index or 0
+            proto.join_progress = peer.join_progress
+        return found

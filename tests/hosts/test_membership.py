@@ -1,0 +1,130 @@
+"""Follows the membership page through 1, 3, 5 and 3 nodes, with one client and one worker."""
+
+import json
+import shlex
+import time
+from itertools import pairwise
+
+from tests.docs.pages import block
+from tests.support.hosts import PATIENCE_S, healthy_leader, until
+
+LOAD = """
+import pathlib, time, tocsin
+with tocsin.Client(timeout=60) as client, open("acked", "w", buffering=1) as acked:
+    while not pathlib.Path("stop").exists():
+        print(client.trigger("load").name, time.time(), file=acked)
+        time.sleep(0.1)
+"""
+WORKER = """
+import tocsin
+worker = tocsin.Worker()
+started = open("started", "w", buffering=1)
+
+@worker.handler
+async def record(context):
+    print(context.run, file=started)
+
+worker.run()
+"""
+
+
+class Operator:
+    def __init__(self, network):
+        self.network = network
+        self.host = network.add("admin.example")
+        self.nodes = {}
+
+    def follow(self, part, **names):
+        script = block("operations/membership.md", part)
+        for old, new in names.items():
+            script = script.replace(old, new)
+        for line in script.splitlines():
+            words = shlex.split(line, comments=True)
+            if words[0] == "scp":
+                self.network.add(words[-1].partition(":")[0])
+                self.network.copy(self.host.home / words[-2], words[-1])
+            elif words[1] == "node":
+                host = self.network.hosts[line.split()[-1]]
+                host.env["TOCSIN_LIMITS__RUNS_PER_JOB"] = "10000"
+                self.nodes[words[-2]] = host, host.start(line)
+            else:
+                done = self.host.run(line)
+                print(f"$ {line}\n{done.stderr}{done.stdout}")
+
+    def add(self, node):
+        self.follow("--join", **{"n4": node, "d.example": f"{node}.example"})
+
+    def remove(self, node):
+        self.follow("member remove", n1=node)
+        self.host.run(f"rm -r prod/{node}")
+        return self.nodes.pop(node)[1]
+
+    def check_members(self):
+        leader = healthy_leader(self.host)
+        assert self.host.run("tocsin cluster member list -o name").stdout.split() == [*self.nodes]
+        return leader
+
+
+def lines(path):
+    return path.read_text().splitlines() if path.exists() else []
+
+
+def test_every_founder_is_replaced_under_load(network):
+    operator = Operator(network)
+    admin, app = operator.host, network.add("app.example")
+    operator.follow("--new-cluster")
+    admin.env["TOCSIN_CREDENTIALS"] = "prod/admin.cred"
+    healthy_leader(admin)
+    admin.run("tocsin job create load --handler record --overlap allow")
+    admin.run("tocsin job create tick --handler record --every 1s --overlap allow --misfire all")
+    network.copy(admin.home / "prod/admin.cred", "app.example:app.cred")
+    app.env["TOCSIN_CREDENTIALS"] = "app.cred"
+    worker, client = (app.start(f"python -c {shlex.quote(code)}") for code in (WORKER, LOAD))
+    phases = []
+
+    def begin(phase):
+        acked = len(lines(app.home / "acked"))
+        run = until("a write", lambda: lines(app.home / "acked")[acked:])[0].split()[0]
+        until("its run starts", lambda: run in lines(app.home / "started"))
+        phases.append((phase, time.time()))
+
+    begin("growing")
+    for pair in (("n2", "n3"), ("n4", "n5")):
+        for node in pair:
+            operator.add(node)
+        operator.check_members()
+
+    begin("shrinking")
+    removed = [operator.remove("n1"), operator.remove("n2")]
+    assert [process.wait(PATIENCE_S) for process in removed] == [0, 0]
+    dead = operator.check_members()
+
+    begin("replacing a dead leader")
+    host, process = operator.nodes[dead]
+    host.cut()
+    process.kill()
+    operator.remove(dead)
+    operator.add("n6")
+    operator.check_members()
+
+    begin("end")
+    (app.home / "stop").touch()
+    assert client.wait(PATIENCE_S) == 0
+    admin.run("tocsin job pause tick")
+
+    def finished():
+        runs = admin.json("tocsin run list --limit 0")
+        return {run["state"] for run in runs} == {"RUN_STATE_SUCCEEDED"} and runs
+
+    names = sorted(run["name"] for run in until("all runs succeed", finished))
+    acked = dict(map(str.split, lines(app.home / "acked")))
+    assert [name for name in names if "/load/" in name] == sorted(acked)
+    assert sorted(lines(app.home / "started")) == names
+    assert {int(audit["faultCount"]) for audit in admin.json("tocsin job audit")} == {0}
+    assert worker.poll() is None
+    assert list(json.loads((app.home / "app.cred").read_text())["endpoints"]) == ["n1"]
+    print(f"{len(acked)} writes, {len(names)} runs")
+    writes = list(pairwise(map(float, acked.values())))
+    for (phase, start), (_, end) in pairwise(phases):
+        gap = max(after - before for before, after in writes if start < after <= end)
+        print(f"longest write gap while {phase}: {gap:.2f} s")
