@@ -133,6 +133,7 @@ class Snapshots:
         self._bytes = 0
         self._checkpoint = kept[0].at if kept else journal.first_index
         self._busy = False
+        self._overdue = False  # another checkpoint came due while this one was being written
         self._aside_count = 0  # what the thread does, and what waits for it
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()  # not complete yet
         self._put_off: tuple[Base, Captured] | None = None  # to be written once this node caught up
@@ -158,6 +159,7 @@ class Snapshots:
         self._entries = self._bytes = 0
         if self._put_off is not None:
             self._write()  # After that much log it has waited long enough.
+        self._overdue = self._busy
         if self._busy:
             return  # One is being written; the next one covers this.
         self._start(index, term)
@@ -268,8 +270,11 @@ class Snapshots:
         self._aside_count -= 1
 
     def _may_rest(self) -> bool:
-        """Whether nobody waits for the thread that writes a snapshot."""
-        return self._aside_count <= 1 and not self._closed
+        """Whether nobody waits for the thread that writes a snapshot.
+
+        The log stays in memory until a snapshot covers it, so an overdue one is not deferred.
+        """
+        return self._aside_count <= 1 and not (self._closed or self._overdue)
 
     # Digests.
 
