@@ -1,0 +1,68 @@
+"""Streamed responses and server-sent events."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import AsyncGenerator, Mapping
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import StreamingResponse
+from starlette.types import Receive, Scope, Send
+
+from tocsin.errors import ApiError
+from tocsin_node.web.errors import error_response
+
+MEDIA_TYPE = "text/event-stream"
+
+
+def event(data: object, *, name: str = "", position: int | None = None) -> bytes:
+    """JSON has no raw line breaks, so the data cannot end the event or forge another."""
+    head = (f"event: {name}\n" if name else "") + ("" if position is None else f"id: {position}\n")
+    return f"{head}data: {json.dumps(data)}\n\n".encode()
+
+
+def last_position(request: Request) -> int | None:
+    """Where a reconnecting client left off."""
+    text = request.headers.get("last-event-id")
+    if text and not (text.isascii() and text.isdecimal() and len(text) <= 15):
+        raise HTTPException(400, "Last-Event-ID must be the id of an earlier event")
+    return int(text) if text else None
+
+
+async def stream(
+    parts: AsyncGenerator[bytes, None],
+    media_type: str = MEDIA_TYPE,
+    headers: Mapping[str, str] | None = None,
+) -> StreamingResponse:
+    """Waits for the first part, so that an early failure gets its own HTTP status.
+
+    A later one becomes a `failure` event, or aborts a download so that it does not look complete.
+    """
+    first = await anext(parts, b"")
+
+    async def body() -> AsyncGenerator[bytes, None]:
+        yield first
+        try:
+            async for part in parts:
+                yield part
+        except ApiError as error:
+            if media_type != MEDIA_TYPE:
+                raise
+            yield event(json.loads(bytes(error_response(error).body))["error"], name="failure")
+
+    unbuffered = {"X-Accel-Buffering": "no", **(headers or {})}
+    response = _ClosingResponse(body(), media_type=media_type, headers=unbuffered)
+    response.source = parts
+    return response
+
+
+class _ClosingResponse(StreamingResponse):
+    """Ends the source as soon as the client has gone, rather than at garbage collection."""
+
+    source: AsyncGenerator[bytes, None]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with contextlib.aclosing(self.source):
+            await super().__call__(scope, receive, send)
