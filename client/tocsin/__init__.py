@@ -9,6 +9,7 @@ import os
 import typing
 
 if typing.TYPE_CHECKING:
+    from tocsin._log_chunk import LogChunk
     from tocsin.calendar import (
         Calendar,
         CalendarApplied,
@@ -164,6 +165,7 @@ __all__ = [
     "JobAudit",
     "JobResult",
     "LeaseLost",
+    "LogChunk",
     "Member",
     "MisfirePolicy",
     "NoLeader",
@@ -224,6 +226,7 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest first.
 _MODULES = (
+    "_log_chunk",
     "schedule",
     "calendar",
     "types",

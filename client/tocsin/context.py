@@ -260,6 +260,9 @@ class Control:
     def record(self, details: AttemptDetails) -> None:
         """Attaches details to the attempt's report."""
 
+    def log(self, data: bytes, *, in_report: bool = False) -> None:
+        """Adds to the attempt's log. Output that is `in_report` is uploaded only if necessary."""
+
     def field(self, name: str) -> object:
         """A field of the context that `partly` has left out."""
         raise AttributeError(f"Context has no attribute {name!r}")

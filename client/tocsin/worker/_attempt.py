@@ -30,6 +30,7 @@ from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Key
+from tocsin.worker._logs import Uploader
 from tocsin.worker._session import Ended, Item, Report, wire_lease
 from tocsin.worker._text import encodable, loggable, text_of, traceback_of
 
@@ -173,6 +174,7 @@ class Host:
     setting: Setting
     save: Callable[[Key, bytes], concurrent.futures.Future[None]]
     ends: Handover[list[Ended]]
+    logs: Uploader | None = None
     ended: list[Ended] = field(default_factory=list)
 
     def tell(self) -> None:
@@ -235,6 +237,16 @@ class Attempt(Control):
 
     def record(self, details: AttemptDetails) -> None:
         self._details = details
+        if details.traceback and self.uploader is not None and self.uploader.has(self._lease):
+            self.log(details.traceback.encode(errors="backslashreplace"))
+
+    @property
+    def uploader(self) -> Uploader | None:
+        return self._host.logs
+
+    def log(self, data: bytes, *, in_report: bool = False) -> None:
+        if self.uploader is not None:
+            self.uploader.write(self._lease, data, in_report=in_report)
 
     def field(self, name: str) -> object:
         if name in FIELDS:

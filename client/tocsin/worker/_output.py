@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 from tocsin.types import AttemptDetails, ProcessExit
@@ -10,12 +11,20 @@ from tocsin.types import AttemptDetails, ProcessExit
 RESULT_BYTES_MAX = 16 * 1024
 HEAD_BYTES = RESULT_BYTES_MAX // 2
 TAIL_BYTES = RESULT_BYTES_MAX // 2
+LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 class Output:
-    """The head and the tail of what was printed, in bounded memory."""
+    """The head and the tail of what was printed, in bounded memory. `log` receives all of it."""
 
-    def __init__(self, head_bytes: int = HEAD_BYTES, tail_bytes: int = TAIL_BYTES) -> None:
+    def __init__(
+        self,
+        head_bytes: int = HEAD_BYTES,
+        tail_bytes: int = TAIL_BYTES,
+        *,
+        log: Callable[[bytes], object] = lambda data: None,
+    ) -> None:
+        self._log = log
         self.size = 0
         self._head = bytearray()
         self._tail = bytearray()
@@ -23,6 +32,7 @@ class Output:
         self._tail_bytes = tail_bytes
 
     def add(self, data: bytes) -> None:
+        self._log(data)
         self.size += len(data)
         room = self._head_bytes - len(self._head)
         if room > 0:

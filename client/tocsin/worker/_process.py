@@ -13,6 +13,7 @@ import concurrent.futures
 import contextlib
 import functools
 import inspect
+import logging
 import multiprocessing
 import multiprocessing.spawn
 import os
@@ -36,7 +37,7 @@ from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails
 from tocsin.worker._interrupt import Interrupt
-from tocsin.worker._output import Output
+from tocsin.worker._output import LOG_FORMAT, Output
 from tocsin.worker._text import text_of, traceback_of
 
 PROCESS_DIED = "process-died"
@@ -94,7 +95,7 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
         ControlFlow: it was stopped.
         AttemptFailed: anything else.
     """
-    output = Output()
+    output = Output(log=control.log)
     ended, outcome = _run_child(work, control, grace, output)
     process = ended.process
     if "result" in outcome and ended.interrupted is None:
@@ -214,6 +215,7 @@ def main() -> None:
     multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
     work = pickle.load(sys.stdin.buffer)  # noqa: S301 - as above
     importing.clear()
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)  # unless the import configured it
     _call(work, pipe)
     # Threads and pools that the handler left open must not keep the attempt running.
     for child in multiprocessing.active_children():

@@ -94,7 +94,9 @@ def run_shell(
     """
     began = time.monotonic()
     command, masker = _prepare(context, payload, policy or ShellPolicy(), kill_grace)
-    output = Output()
+    output = Output(
+        log=functools.partial(context.control.log, in_report=context.handler == HANDLER)
+    )
     try:
         ended = supervise(
             command,

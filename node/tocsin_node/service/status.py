@@ -127,6 +127,7 @@ ANSWERS: Mapping[str, Answer] = {
     "REVISION_COMPACTED": Answer(code_pb2.OUT_OF_RANGE, _nothing),
     # What the state says.
     "JOB_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Job")),
+    "ATTEMPT_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
     "RUN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
     "JOB_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Job")),
     "ETAG_MISMATCH": Answer(code_pb2.ABORTED, _nothing),

@@ -1,0 +1,29 @@
+"""The public type that `read_log` yields."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class LogChunk:
+    """A piece of a run's log. `bytes(chunk)` is its data, or a line that marks what is missing.
+
+    Attributes:
+        offset: its position in the attempt's output, in bytes.
+        data: the output, which may end in the middle of a line or character.
+        missing: the length of a gap at this offset. A gap has no data.
+        excerpt: no log is available, and `data` is the excerpt from the run's record.
+        cut_off: the end of the log never arrived, so more output may have followed.
+    """
+
+    offset: int
+    data: bytes = b""
+    missing: int = 0
+    excerpt: bool = False
+    cut_off: bool = False
+
+    def __bytes__(self) -> bytes:
+        if self.missing:
+            return f"\n[... {self.missing} bytes missing ...]\n".encode()
+        return b"\n[... the end of the log is missing ...]\n" if self.cut_off else self.data

@@ -1,0 +1,50 @@
+"""What workers, readers and nodes share about run logs: sizes, attempt selection and excerpts."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from tocsin.v1 import run_pb2
+
+if TYPE_CHECKING:
+    from tocsin._transport.channel import Pool
+
+HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head and its tail
+TAIL_BYTES = 32 * 1024 * 1024
+CHUNK_BYTES = 512 * 1024  # per request
+POLL_S = 0.25  # between reads that find nothing new
+
+APPEND_PATH = "/v1/logs/append"
+READ_PATH = "/v1/logs/read"
+
+
+def find_attempt(run: run_pb2.Run, number: int = 0, token: int = 0) -> run_pb2.Attempt | None:
+    """The newest attempt with this number and fencing token, where 0 matches any."""
+    for attempt in reversed(run.attempts):
+        counts = token or attempt.outcome != run_pb2.ATTEMPT_OUTCOME_RELEASED
+        if counts and number in (0, attempt.number) and token in (0, attempt.fencing_token):
+            return attempt
+    return None
+
+
+def excerpt(run: run_pb2.Run, attempt: run_pb2.Attempt) -> tuple[bytes, bool]:
+    """The output that the run's record holds, and whether that is the whole log."""
+    if attempt.outcome == run_pb2.ATTEMPT_OUTCOME_SUCCEEDED:
+        try:
+            result = json.loads(run.result)
+            data, is_cut = result["output"].encode(), bool(result["output_truncated_bytes"])
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            return b"", False
+    elif attempt.details.HasField("process") or attempt.details.traceback:
+        data = (attempt.details.output + attempt.details.traceback).encode()
+        is_cut = attempt.details.output_truncated_bytes > 0
+    else:
+        return attempt.error.message.encode(), False
+    return data, run.handler == "shell" and not is_cut and "\ufffd".encode() not in data
+
+
+def web_access(pool: Pool) -> dict[str, str]:
+    """The `token` and `ca` arguments of a web call."""
+    own = pool.credentials.current() if pool.credentials else None
+    return {"token": own.token if own else "", "ca": own.ca if own else ""}

@@ -1,0 +1,263 @@
+"""Collects the output and log records of attempts, and uploads them in the background.
+
+A log begins with an attempt's first byte, and the uploader learns of its end from the lease. An
+attempt without output therefore runs none of this code, and no report waits for an upload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import json
+import logging
+import os
+import random
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, web_access
+from tocsin._transport.channel import Pool, quiet_poller
+from tocsin.context import current
+from tocsin.errors import ApiError, NotAllowed, Unavailable
+from tocsin.worker._lease import Key, Lease
+from tocsin.worker._output import LOG_FORMAT, RESULT_BYTES_MAX
+from tocsin.worker._spool import Budget, Spool
+
+if TYPE_CHECKING:
+    from tocsin._transport.web import WebClient
+
+FIRST_UPLOAD_S = 1.0
+UPLOAD_EVERY_S = 0.5  # for a running attempt, unless a whole chunk is waiting
+TICK_S = 0.1
+RETRY_S = 1.0
+GIVE_UP_S = 600.0  # after the attempt has ended
+FLUSH_S = 10.0  # when the worker stops
+DISCOVER_EVERY_S = 30.0
+WARN_EVERY_S = 60.0
+TIMEOUT_S = 10.0
+UPLOADS_MAX = 4  # at a time
+LOGS_MAX = 20_000  # more than a worker has slots
+EXCERPT_BYTES = RESULT_BYTES_MAX - 2048  # of JSON; the rest is for a result's other fields
+
+log = logging.getLogger("tocsin.worker")
+
+
+@dataclass(slots=True)
+class _Log:
+    lease: Lease
+    spool: Spool
+    due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
+    ended: float | None = None
+    in_report: bool = True  # all of it was also offered to the report's excerpt
+    rejected: bool = False
+
+
+class Uploader:
+    """The logs of one worker. Its thread starts with the first output."""
+
+    def __init__(
+        self, pool: Callable[[], Pool], find_urls: Callable[[Pool, float], Awaitable[list[str]]]
+    ) -> None:
+        self._find_urls = find_urls
+        self._new_pool = pool
+        self._pid = os.getpid()
+        self._budget = Budget()
+        self._lock = threading.RLock()
+        self._logs: dict[Key, _Log] = {}
+        self._thread: threading.Thread | None = None
+        self._web: WebClient | None = None
+        self._urls: list[str] | None = None
+        self._discover_at = self._retry_at = self._warn_at = 0.0
+        self._closing = self._closed = self._overflowed = False
+
+    def write(self, lease: Lease, data: bytes, *, in_report: bool) -> None:
+        """Adds to an attempt's log, from any thread."""
+        if not data or os.getpid() != self._pid:  # a forked child has no uploader
+            return
+        with self._lock:
+            if lease.finished or self._closing:
+                return
+            entry = self._logs.get(lease.key) or self._begin(lease)
+            entry.in_report &= in_report
+            entry.spool.write(data)
+
+    def has(self, lease: Lease) -> bool:
+        return lease.key in self._logs
+
+    async def close(self, within: float = FLUSH_S) -> None:
+        """Uploads what is left, until an upload fails or the time is up."""
+        self._closing, self._retry_at = True, 0.0
+        deadline = time.monotonic() + within
+        try:
+            while self._thread and self._thread.is_alive() and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        finally:
+            self._closed = True
+
+    def _begin(self, lease: Lease) -> _Log:
+        if len(self._logs) >= LOGS_MAX:
+            self._overflowed = True  # logging here, under the lock, could deadlock
+            ended = [entry for entry in self._logs.values() if entry.lease.finished]
+            for entry in ended[: LOGS_MAX // 10]:
+                self._drop(entry)
+        entry = self._logs[lease.key] = _Log(lease, Spool(self._budget))
+        if self._thread is None:
+            thread = threading.Thread(
+                target=lambda: asyncio.run(self._serve()), name="tocsin-logs", daemon=True
+            )
+            with contextlib.suppress(RuntimeError):  # out of threads; the next log tries again
+                thread.start()
+                self._thread = thread
+        return entry
+
+    def _drop(self, entry: _Log) -> None:
+        with self._lock:
+            self._logs.pop(entry.lease.key, None)
+            entry.rejected = True
+            entry.spool.release(entry.spool.size)
+
+    async def _serve(self) -> None:
+        quiet_poller(asyncio.get_running_loop())
+        pool = self._new_pool()
+        pool.tells = False
+        try:
+            while not self._closed and (self._logs or not self._closing):
+                if self._overflowed:
+                    self._overflowed = False
+                    self._warn("uploads cannot keep up; dropped the oldest logs")
+                due = [entry for entry in self._logs.copy().values() if self._is_due(entry)]
+                if not due or time.monotonic() < self._retry_at:
+                    await asyncio.sleep(TICK_S)
+                    continue
+                try:
+                    await self._upload_all(pool, due)
+                except Exception as error:
+                    self._warn(f"upload failed: {error}")
+                    self._retry_at = self._discover_at = time.monotonic() + RETRY_S
+                    self._closed |= self._closing
+        finally:
+            for entry in self._logs.copy().values():
+                self._drop(entry)
+            if self._web is not None:
+                self._web.close()
+            await pool.close()
+
+    def _is_due(self, entry: _Log) -> bool:
+        """Also drops a log that needs no upload, or has waited too long."""
+        now, spool = time.monotonic(), entry.spool
+        if not (entry.lease.finished or self._closing):
+            enough = CHUNK_BYTES if spool.sent else RESULT_BYTES_MAX
+            return spool.size - spool.sent > (0 if now >= entry.due else enough)
+        if entry.ended is None:
+            with self._lock:  # waits for a write that is under way
+                entry.ended = now
+        if now - entry.ended > GIVE_UP_S or (entry.in_report and _fits_excerpt(spool)):
+            self._drop(entry)
+            return False
+        return True
+
+    async def _upload_all(self, pool: Pool, due: list[_Log]) -> None:
+        """Sends one chunk of each log, so that a large log does not hold up the others."""
+        if time.monotonic() >= self._discover_at:
+            try:
+                urls = await self._find_urls(pool, 2.0)
+                self._urls = random.sample(urls, len(urls))
+            except ApiError:
+                if self._urls is None:
+                    raise
+            self._discover_at = time.monotonic() + DISCOVER_EVERY_S
+        waiting = iter(due)
+
+        async def upload() -> None:
+            for entry in waiting:
+                if not self._closed:
+                    await self._upload(pool, entry)
+
+        uploads = (upload() for _ in range(UPLOADS_MAX))
+        for error in await asyncio.gather(*uploads, return_exceptions=True):
+            if error is not None:
+                raise error
+
+    async def _upload(self, pool: Pool, entry: _Log) -> None:
+        spool, (run, token) = entry.spool, entry.lease.key
+        end = spool.size
+        if self._urls and not entry.rejected:
+            offset, data = spool.peek()
+            end = offset + len(data)
+            body = {
+                "run": run,
+                "fencing_token": token,
+                "offset": offset,
+                "data": base64.b64encode(data).decode(),
+                "last": entry.ended is not None and end == spool.size,
+            }
+            post = self._web_client().post_any
+            try:
+                await asyncio.to_thread(post, self._urls, APPEND_PATH, body, **web_access(pool))
+            except ApiError as error:
+                is_rotating = isinstance(error, NotAllowed) and error.reason == "UNAUTHENTICATED"
+                if isinstance(error, Unavailable) or is_rotating:
+                    raise
+                self._warn(f"the log of {run} was rejected: {error}")
+                entry.rejected = True
+        spool.release(end)
+        entry.due = time.monotonic() + UPLOAD_EVERY_S
+        if entry.ended is not None and end == spool.size:
+            self._drop(entry)
+
+    def _web_client(self) -> WebClient:
+        from tocsin._transport.web import WebClient  # noqa: PLC0415 - many workers never upload
+
+        self._web = self._web or WebClient(TIMEOUT_S)
+        return self._web
+
+    def _warn(self, problem: str) -> None:
+        if time.monotonic() >= self._warn_at:
+            self._warn_at = time.monotonic() + WARN_EVERY_S
+            log.warning("run logs: %s", problem)
+
+
+def _fits_excerpt(spool: Spool) -> bool:
+    """Whether the report holds this output byte for byte."""
+    if spool.sent or spool.size > EXCERPT_BYTES:
+        return False
+    try:
+        text = spool.peek()[1].decode()
+    except (UnicodeDecodeError, OSError):
+        return False
+    size = len(json.dumps(text, ensure_ascii=False).encode())
+    return size <= EXCERPT_BYTES and "\ufffd" not in text
+
+
+class _Capture(logging.Handler):
+    """Copies the records that one worker's handlers log to their attempts' logs."""
+
+    def __init__(self, uploader: Uploader) -> None:
+        super().__init__()
+        self._uploader = uploader
+        self.setFormatter(logging.Formatter(LOG_FORMAT))
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        if record.name.partition(".")[0] != "tocsin":
+            # LookupError outside of a handler; other log handlers report a malformed record.
+            with contextlib.suppress(Exception):
+                control = current().control
+                if getattr(control, "uploader", None) is self._uploader:
+                    control.log(f"{self.format(record)}\n".encode(errors="backslashreplace"))
+        return True
+
+
+@contextlib.contextmanager
+def capturing(uploader: Uploader, *, enabled: bool) -> Iterator[None]:
+    """Captures log records, unless logging is unconfigured: a handler would disable basicConfig."""
+    root, capture = logging.getLogger(), _Capture(uploader)
+    if enabled and root.handlers:
+        root.addHandler(capture)
+    try:
+        yield
+    finally:
+        root.removeHandler(capture)

@@ -1,0 +1,119 @@
+"""Holds an attempt's output until it is uploaded: first in memory, then in a temporary file.
+
+A write never waits for the upload. Output that finds no room is dropped but still counted, so
+offsets stay true and readers see a gap.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import tempfile
+import threading
+from typing import IO
+
+from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
+
+BUFFER_BYTES = 256 * 1024  # per attempt
+MEMORY_BYTES = 32 * 1024 * 1024  # per worker
+FILES_MAX = 64  # per worker
+DISK_FREE_MIN = 1024**3
+
+
+class Budget:
+    """The memory and files that the spools of one worker share."""
+
+    def __init__(self) -> None:
+        self.files = threading.Semaphore(FILES_MAX)
+        self.memory = 0
+        self._lock = threading.RLock()
+
+    def use(self, size: int) -> None:
+        with self._lock:
+            self.memory += size
+
+
+class Spool:
+    """The unsent part of one log. The file holds the head, followed by a ring for the tail."""
+
+    def __init__(self, budget: Budget) -> None:
+        self.size = 0
+        self.sent = 0
+        self._budget = budget
+        self._lock = threading.RLock()  # a finalizer may log in the middle of a write
+        self._buffer = bytearray()  # ends at `size`
+        self._file: IO[bytes] | None = None
+        self._file_start = self._file_end = 0  # offsets in the log
+
+    def write(self, data: bytes) -> None:
+        with self._lock:
+            self._buffer += data
+            self.size += len(data)
+            self._budget.use(len(data))
+            if len(self._buffer) > BUFFER_BYTES or self._budget.memory > MEMORY_BYTES:
+                with contextlib.suppress(OSError):
+                    self._spill()
+                excess = self._budget.memory - MEMORY_BYTES
+                self._trim(max(excess, len(self._buffer) - BUFFER_BYTES))
+
+    def peek(self) -> tuple[int, bytes]:
+        """The offset and content of the next chunk to send."""
+        with self._lock:
+            if self._file is None:
+                return self.size - len(self._buffer), bytes(self._buffer)
+            offset = max(self.sent, self._file_start)
+            if offset >= HEAD_BYTES:
+                offset = max(offset, self._file_end - TAIL_BYTES)
+            position, room = _place(offset)
+            size = min(CHUNK_BYTES, room, self._file_end - offset)
+            return offset, os.pread(self._file.fileno(), size, position)
+
+    def release(self, offset: int) -> None:
+        """Frees everything before an offset."""
+        with self._lock:
+            self.sent = max(self.sent, offset)
+            self._trim(offset - (self.size - len(self._buffer)))
+            if offset >= self._file_end:
+                self._close_file()
+
+    def _trim(self, size: int) -> None:
+        size = max(0, min(size, len(self._buffer)))
+        del self._buffer[:size]
+        self._budget.use(-size)
+
+    def _spill(self) -> None:
+        start = self.size - len(self._buffer)
+        if shutil.disk_usage(tempfile.gettempdir()).free < DISK_FREE_MIN:
+            return
+        if self._file is None:
+            if not self._budget.files.acquire(blocking=False):
+                return
+            try:
+                self._file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115 - see release
+            except OSError:
+                self._budget.files.release()
+                raise
+            self._file_start = self._file_end = start
+        if self._file_end != start:
+            return  # output was dropped; a new file begins once this one is sent
+        while self._buffer:
+            position, room = _place(self._file_end)
+            written = os.pwrite(self._file.fileno(), self._buffer[:room], position)
+            self._file_end += written
+            self._trim(written)
+
+    def _close_file(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            self._budget.files.release()
+            with contextlib.suppress(OSError):
+                file.close()
+
+
+def _place(offset: int) -> tuple[int, int]:
+    """The position of a log offset in the file, and how many bytes follow it contiguously."""
+    if offset < HEAD_BYTES:
+        return offset, HEAD_BYTES - offset
+    in_ring = (offset - HEAD_BYTES) % TAIL_BYTES
+    return HEAD_BYTES + in_ring, TAIL_BYTES - in_ring
