@@ -68,6 +68,17 @@ def in_step(node: Node, said: list[int]) -> list[int]:
     return [later - earlier - 100 for earlier, later in pairwise(said)]
 
 
+def test_only_the_current_voters_form_a_majority():
+    node = Node({"n1": 0, "n2": HOUR_MS, "n3": HOUR_MS}, members=1)
+    node.measure()
+    node.time.set_voters(("n1",))
+    assert node.time.majority(*node.own).members == ("n1",)
+    node.time.set_voters(("n1", "n2"))
+    assert node.time.majority(*node.own) is None
+    node.time.set_voters(("n1", "n2", "n3"))
+    assert node.time.majority(*node.own).members == ("n2", "n3")
+
+
 def test_what_is_uncertain_makes_cluster_time_late_and_never_early() -> None:
     # Both answers seem 40 ms ahead because the way back took all of their round trip.
     node = Node({"n1": 0, "n2": 40, "n3": 40})
