@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import ipaddress
+import secrets
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -119,25 +120,23 @@ class Authority:
         CertificateError: the files are missing, invalid or do not belong together.
     """
 
-    def __init__(self, folder: Path) -> None:
-        try:
-            key = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
-            self._bundle = x509.load_pem_x509_certificates((folder / CA_CERT).read_bytes())
-        except OSError as error:
-            raise CertificateError(f"{error.filename} cannot be read: {error.strerror}") from error
-        except (TypeError, ValueError) as error:
-            raise CertificateError(
-                f"{CA_KEY} or {CA_CERT} in {folder} is invalid: {error}"
-            ) from error
+    def __init__(self, folder: Path, key_name: str = CA_KEY) -> None:
+        key = _read_key(folder / key_name)
+        self._bundle = x509.load_pem_x509_certificates(read_bundle(folder / CA_CERT))
         own = [each for each in self._bundle if each.public_key() == key.public_key()]
-        if not own or not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise CertificateError(f"{folder / CA_KEY} is not the ECDSA key of {CA_CERT}")
+        if not own:
+            raise CertificateError(f"{folder / key_name} is not the ECDSA key of {CA_CERT}")
         self._key, self._certificate = key, own[0]
 
     @property
     def bundle(self) -> bytes:
         """The content of ca.crt."""
         return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in self._bundle)
+
+    @property
+    def certificate(self) -> bytes:
+        """This CA's own certificate, in PEM."""
+        return self._certificate.public_bytes(serialization.Encoding.PEM)
 
     def extend_if_needed(self, days: int) -> bool:
         """Extends the CA if it is due for renewal or would expire within `days`.
@@ -161,6 +160,13 @@ class Authority:
         )
         return _key_pem(key), certificate.public_bytes(serialization.Encoding.PEM)
 
+    def rekey(self, path: Path, days: int) -> tuple[bytes, bytes]:
+        """As `issue`, for the node and hosts in a certificate from any CA."""
+        old = x509.load_pem_x509_certificate(read_bundle(path))
+        if len(names := _names(old)) != 1:
+            raise CertificateError(f"{path} is not a node certificate")
+        return self.issue(names[0], days=days, hosts=_hosts(old))
+
     def reissue(self, path: Path, *, days: int, hosts: Sequence[str] | None = None) -> bytes:
         """A new certificate for the same node and key; by default also for the same hosts."""
         try:
@@ -180,6 +186,65 @@ class Authority:
             hosts=hosts or _hosts(old),
         )
         return new.public_bytes(serialization.Encoding.PEM)
+
+
+def new_key() -> bytes:
+    """A private key in PEM."""
+    return _key_pem(ec.generate_private_key(ec.SECP256R1()))
+
+
+def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    try:
+        key = serialization.load_pem_private_key(path.read_bytes(), None)
+    except OSError as error:
+        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+    except (TypeError, ValueError) as error:
+        raise CertificateError(f"{path} is invalid: {error}") from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise CertificateError(f"{path} is not an ECDSA key")
+    return key
+
+
+def read_bundle(path: Path) -> bytes:
+    """The certificates in a PEM file. Raises CertificateError."""
+    try:
+        return only_certificates(path.read_bytes())
+    except OSError as error:
+        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:
+        raise CertificateError(f"{path} is invalid: expected certificates in PEM") from error
+
+
+def only_certificates(pem: bytes) -> bytes:
+    """Drops everything else that a PEM file may hold, such as a private key."""
+    found = x509.load_pem_x509_certificates(pem)
+    return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in found)
+
+
+def key_ids(bundle: bytes) -> frozenset[bytes]:
+    """Identifies the CAs in a bundle by their keys, which a renewal keeps."""
+    keys = (each.public_key() for each in x509.load_pem_x509_certificates(bundle))
+    return frozenset(x509.SubjectKeyIdentifier.from_public_key(key).digest for key in keys)
+
+
+def with_authority(bundle: bytes, key_file: Path) -> bytes:
+    """Adds a CA certificate for a key, unless the bundle has one. Raises CertificateError."""
+    key = _read_key(key_file)
+    # TLS libraries look an issuer up by name, so two CAs must not share one.
+    ca = _authority(key, _subject(f"tocsin CA {secrets.token_hex(8)}"), _validity(CA_DAYS))
+    pem = ca.public_bytes(serialization.Encoding.PEM)
+    return bundle if key_ids(pem) <= key_ids(bundle) else bundle + pem
+
+
+def is_issued_by(certificate: bytes, bundle: bytes) -> bool:
+    """Whether a CA in the bundle signed the certificate directly. Both are PEM."""
+    with contextlib.suppress(ValueError):
+        issued = x509.load_pem_x509_certificate(certificate)
+        for ca in x509.load_pem_x509_certificates(bundle):
+            with contextlib.suppress(ValueError, TypeError, InvalidSignature):
+                issued.verify_directly_issued_by(ca)
+                return True
+    return False
 
 
 def create(

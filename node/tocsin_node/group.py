@@ -9,6 +9,7 @@ from tocsin_node.certs import CertificateError, TlsFiles, ensure, node_files
 from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA
+from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import Wide
@@ -32,8 +33,6 @@ from tocsin_node.raft.engine import (
 )
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.schedule import ZoneDatabase
-
-_SCHEMA_OF_FIRST_RELEASE = 4
 
 
 class RaftGroup:
@@ -101,7 +100,7 @@ class RaftGroup:
         self.replica.clock.set_voters(self.engine.members.voters)
 
     def _follow_schema(self, changes: Changes) -> None:
-        if changes.state.schema > _SCHEMA_OF_FIRST_RELEASE:
+        if changes.state.schema > FIRST_RELEASED_SCHEMA:
             with contextlib.suppress(JournalFailed):  # On a full disk, the next entry tries again.
                 self.engine.forbid_downgrade()
                 self._unsubscribe()

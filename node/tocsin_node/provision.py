@@ -158,11 +158,9 @@ def renew(folder: Path, *, days: int, config: Config | None = None) -> list[Path
     authority = certs.Authority(folder)
     old_bundle = authority.bundle.decode()
     extended = authority.extend_if_needed(days)
-    found = sorted([*folder.glob("*.crt"), *folder.glob(f"*/{CERTS_FOLDER}/*.crt")])
     updates = {
         path: authority.reissue(path, days=days, hosts=_hosts(folder, path, config))
-        for path in found
-        if path.name != certs.CA_CERT
+        for path in node_certificates(folder)
     }
     if not updates:
         raise ProvisionError(f"{folder} has no node certificates")
@@ -184,6 +182,12 @@ def renew(folder: Path, *, days: int, config: Config | None = None) -> list[Path
         except OSError as error:
             raise ProvisionError(f"cannot write {path}: {error.strerror}") from error
     return list(updates)
+
+
+def node_certificates(folder: Path) -> list[Path]:
+    """The `<id>.crt` files in a folder of `init` or of `certs.create`."""
+    found = [*folder.glob("*.crt"), *folder.glob(f"*/{CERTS_FOLDER}/*.crt")]
+    return sorted(path for path in found if path.name != certs.CA_CERT)
 
 
 def _hosts(folder: Path, certificate: Path, config: Config | None) -> list[str] | None:

@@ -12,8 +12,10 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
+from tocsin_node import backups
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
+from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.core.snapshot import held_runs
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
@@ -38,6 +40,7 @@ class Plan:
     at: int
     incarnation: str
     in_flight: Sequence[str]
+    schema: int
 
 
 def plan(
@@ -66,7 +69,8 @@ def plan(
         raise ValueError(
             f"the log cannot start at {at}: it must be at least {max(found.at, floor)}"
         )
-    store = SnapshotStore(file.parent, cluster_id=config.cluster_id)
+    schema = backups.check(file).schema
+    store = SnapshotStore.of_file(file)
     held = (run.name for run in held_runs(store.read(found)))
     return Plan(
         backup=file,
@@ -74,6 +78,7 @@ def plan(
         at=at,
         incarnation=incarnation or backup.new_incarnation(),
         in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)),
+        schema=schema,
     )
 
 
@@ -93,5 +98,6 @@ def make(config: Config, node_id: str, decided: Plan) -> Path:
         node_id=node_id,
         at=decided.at,
         incarnation=decided.incarnation,
+        forbid_downgrade=decided.schema > FIRST_RELEASED_SCHEMA,
     )
     return folder

@@ -169,6 +169,7 @@ class Server:
     def register(self, server: grpc.aio.Server) -> None:
         """Adds this node's services to a server that uses `interceptor`."""
         self._services = Services(self.group)
+        self._services.cluster.certificates = self.certificates
         register_services(self._services, server)
         self.health.register(server)
 

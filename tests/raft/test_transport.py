@@ -331,6 +331,22 @@ async def test_a_certificate_of_another_authority_is_refused(
     assert not end.linked(bad)
 
 
+async def test_a_link_ends_when_its_authority_is_no_longer_trusted(new_end, tls, tmp_path):
+    new = certs.create(tmp_path / "new", "other", ["n1"])["n1"]
+    key, certificate = certs.Authority(new.ca.parent).rekey(tls["n1"].cert, 1)
+    new.key.write_bytes(key)
+    new.cert.write_bytes(certificate)
+    both = tls["n2"].ca
+    both.write_bytes(both.read_bytes() + new.ca.read_bytes())
+    one, two = new_end("n1", tls=tls["n1"]), new_end("n2", tls=tls["n2"])
+    await new_end.until(lambda: one.linked("n2") and two.linked("n1"))
+    one.transport.use_tls(certs.contexts(TlsFiles(both, new.cert, new.key)))
+    assert not one.transport._links["n2"].outdated
+    one.transport.use_tls(certs.contexts(new))
+    await new_end.until(lambda: one.refused(Refusal.CERTIFICATE_FOREIGN))
+    assert not one.linked("n2")
+
+
 async def test_an_expired_certificate_is_refused(new_end, tmp_path, caplog):
     # Both authorities are one file, so that age alone is what is wrong.
     expired, future = aged(tmp_path, 30), aged(tmp_path, -30)

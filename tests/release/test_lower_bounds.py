@@ -21,3 +21,11 @@ def test_the_oldest_lock_pins_every_client_dependency_at_its_lower_bound():
     locked = versions((line for line in lines if not line.startswith("#")), "==")
     bounds = versions(project["dependencies"], ">=")
     assert {name: locked.get(name) for name in bounds} == bounds
+
+
+def test_a_reinstall_keeps_a_newer_tzdata():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lines = sum(project["optional-dependencies"].values(), project["dependencies"])
+    allowed = [each.specifier for each in map(Requirement, lines) if each.name == "tzdata"]
+    assert allowed
+    assert all("2099.1" in specifier for specifier in allowed)

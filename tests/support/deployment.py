@@ -26,6 +26,10 @@ class Deployment(Cluster):
                 script = script.replace(f"={host}", f"=127.1.{port // 256}.{port % 256}:{port}")
             else:
                 script = re.sub(rf"(?m) {node}={host}|^.*prod/{node}.*$", "", script)
+        return self.shell(script)
+
+    def shell(self, script, *, code=0):
+        """Returns stdout, or stderr if the script is expected to fail."""
         script = script.replace("scp ", "cp ").replace(".example:", ".example/")
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         done = subprocess.run(
@@ -37,8 +41,8 @@ class Deployment(Cluster):
             timeout=PATIENCE_S,
             check=False,
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stderr if code else done.stdout
 
     def home(self, node):
         return self.scratch.folder / HOSTS[node] / "tocsin"

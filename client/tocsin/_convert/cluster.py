@@ -13,6 +13,7 @@ from tocsin._convert.common import (
     optional_time,
 )
 from tocsin.calendar import WideChangeProgress
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics
 from tocsin.types import (
     ClusterStatus,
     Member,
@@ -55,6 +56,26 @@ def from_status(message: cluster_pb2.GetStatusResponse) -> ClusterStatus:
         tzdata_version=message.tzdata_version,
         alarms=tuple(message.alarms),
         warnings=tuple(message.warnings),
+    )
+
+
+def from_diagnostics(message: cluster_pb2.GetDiagnosticsResponse) -> NodeDiagnostics:
+    disk = DiskProbe(
+        free_bytes=message.disk.free_bytes,
+        min_free_bytes=message.disk.min_free_bytes,
+        sync_latency=from_duration(message.disk.sync_latency),
+        error=message.disk.error,
+    )
+    return NodeDiagnostics(
+        node_id=message.node_id,
+        ca_bundle=message.ca_bundle,
+        certificate=message.certificate,
+        schema=message.schema,
+        supported_schema=message.supported_schema,
+        max_clock_skew=from_duration(message.max_clock_skew),
+        alarm_kinds=dict(message.alarm_kinds),
+        disk=disk if message.HasField("disk") else None,
+        link_faults=dict(message.link_faults),
     )
 
 

@@ -271,7 +271,7 @@ class Pool:
                 return result
             again = retry.next(result) if node is None else None
             if again is None:
-                error = self._final(result, request, node, within)
+                error = self._final(result, request, node, min(within, _retry.TRY_TIMEOUT))
                 error.may_have_taken_effect = _retry.may_have_taken_effect(
                     retry.failures, _request_id(request)
                 )
@@ -682,8 +682,9 @@ class Pool:
         """A refusal as it is; for a single node that cannot be reached, what was tried."""
         if failure.reason or node is None:
             return failure.error(_request_id(request))
+        waited = within if failure.code == "DEADLINE_EXCEEDED" else None
         return _retry.out_of_time(
-            [failure], what=_method_name(request), timeout=within, request_id=None
+            [failure], what=_method_name(request), timeout=waited, request_id=None
         )
 
 

@@ -144,9 +144,13 @@ def new_request_id() -> str:
 
 
 def out_of_time(
-    failures: Sequence[Failure], *, what: str, timeout: float, request_id: str | None
+    failures: Sequence[Failure], *, what: str, timeout: float | None, request_id: str | None
 ) -> ApiError:
-    """The exception for a call whose time is up: what each node said last, and what to do."""
+    """The exception for a call whose time is up: what each node said last, and what to do.
+
+    `timeout` is None for a call that failed early and is not retried.
+    """
+    outcome = "failed" if timeout is None else f"did not complete within {timeout:g} s"
     tried = {failure.node: failure for failure in failures}
     said = "; ".join(
         f"{failure.node} ({failure.address}): {failure.summary()}"
@@ -162,7 +166,7 @@ def out_of_time(
         )
     reason = failures[-1].reason if failures else ""
     error = kind(
-        f"{what} did not complete within {timeout:g} s; {said or 'no node was tried'}",
+        f"{what} {outcome}; {said or 'no node was tried'}",
         reason=reason,
         metadata=failures[-1].metadata if failures else None,
         hint=hint,

@@ -48,6 +48,8 @@ _COMMANDS = {
     "token": ("token", "Create, list and revoke tokens."),
     "access": ("access", "Onboard teams; manage roles, grants and quotas."),
     "cluster": ("cluster", "Check node health, take backups, transfer leadership."),
+    "doctor": ("doctor", "Find common problems and show how to fix them."),
+    "backup": ("backup", "Check a backup file, or make one from a stopped node."),
     "restore": ("restore", "Restore a cluster's data directories from a backup."),
     "config": ("config", "Validate and print the cluster configuration."),
     "certs": ("certs", "Create and renew TLS certificates for the nodes."),

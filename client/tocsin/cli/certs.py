@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import importlib
+import ssl
+from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
 import click
 
-from tocsin.cli._files import BadInput
+from tocsin._input.files import read_text
+from tocsin._transport import credentials
+from tocsin.cli._files import READABLE_FILE, BadInput
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -130,7 +134,73 @@ def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
     click.echo(f"renewed for {days} days; copy each node's changed files to its host", err=True)
     if folder / "ca.crt" in changed:
         click.echo(
-            "the CA was extended: put ca.crt into any other credential files before the old "
-            "one expires",
+            "the CA was extended: update any other credential files with tocsin certs trust "
+            "before the old one expires",
             err=True,
         )
+
+
+@certs.command(short_help="Replace the CA and all node keys without downtime.")
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("step", type=click.Choice(["trust", "reissue", "finish", "check"]))
+@days_option
+@global_options
+@pass_settings
+def rotate(settings: Settings, /, *, folder: Path, step: str, days: int) -> None:
+    """Run one step of replacing the CA in FOLDER, and print the changed files.
+
+    trust adds a new CA, reissue gives the nodes new keys and certificates, finish removes the old
+    CA, and check confirms the result. Copy the changed files to the nodes after each step.
+
+    A step waits up to --timeout for every member to load the previous step's files. Otherwise it
+    changes nothing and exits with 4. It connects with FOLDER/admin.cred if that exists.
+
+    \b
+    Examples:
+      tocsin certs rotate prod trust
+      tocsin certs rotate data/certs trust -c cluster.yaml
+    """
+    need_node("tocsin certs")
+    from tocsin.cli._rotate import run_step  # noqa: PLC0415 - `tocsin cluster` imports this module
+
+    run_step(settings, folder, step, days)
+
+
+@certs.command(short_help="Put a CA bundle into credential files.")
+@click.argument("bundle", type=READABLE_FILE)
+@click.argument("files", metavar="FILE...", type=READABLE_FILE, nargs=-1, required=True)
+@click.option("--force", is_flag=True, help="Also update files that share no CA with BUNDLE.")
+def trust(*, bundle: Path, files: tuple[Path, ...], force: bool) -> None:
+    """Replace the trusted CAs in each credential FILE with those in BUNDLE.
+
+    Tokens stay the same, and running clients and workers pick up the change.
+
+    \b
+    Examples:
+      tocsin certs trust prod/ca.crt ann.cred workers.cred
+    """
+    try:
+        store = _trust_store(read_text(bundle, "a CA bundle"))
+    except (ssl.SSLError, TypeError, ValueError) as error:
+        raise BadInput(f"{bundle}: expected CA certificates in PEM") from error
+    pem = "".join(map(ssl.DER_cert_to_PEM_cert, store.get_ca_certs(binary_form=True)))
+    if not pem:
+        raise BadInput(f"{bundle} has no CA certificate; use ca.crt")
+    names = [ca["subject"] for ca in store.get_ca_certs()]
+    found = {path: credentials.read(path) for path in files}
+    for path, old in found.items():
+        related = any(ca["subject"] in names for ca in _trust_store(old.ca).get_ca_certs())
+        if not related and not force:
+            raise BadInput(
+                f"{path} shares no CA with {bundle}; pass --force if the bundle is that of "
+                f"cluster {old.cluster_id}"
+            )
+    for path, old in found.items():
+        credentials.write(path.resolve(), replace(old, ca=pem), replace=True)
+        click.echo(path)
+
+
+def _trust_store(pem: str) -> ssl.SSLContext:
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    store.load_verify_locations(cadata=pem.encode("ascii", "ignore").decode())
+    return store

@@ -8,9 +8,10 @@ from datetime import datetime
 from pathlib import Path
 
 from tocsin import _convert
-from tocsin._convert.cluster import from_member
+from tocsin._convert.cluster import from_diagnostics, from_member
 from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.diagnostics import NodeDiagnostics
 from tocsin.types import Backup, ClusterStatus, Member, TzdataApplied, TzdataPlan, TzdataStatus
 from tocsin.v1 import cluster_pb2
 
@@ -24,14 +25,31 @@ class ClusterCalls(ServiceCalls):
         Args:
             node_id: ask this node only (Unavailable if it does not answer); None: any node.
         """
-        if node_id is not None and node_id not in self._pool.nodes:
-            known = ", ".join(self._pool.nodes)
-            raise ValueError(f"{node_id!r} is not a node of this cluster; known nodes: {known}")
+        if node_id is not None:
+            self._require_known(node_id)
         request = cluster_pb2.GetStatusRequest()
         response = await self._pool.call(
             lambda s: s.cluster.GetStatus, request, within=self.timeout, node=node_id
         )
         return _convert.from_status(response)
+
+    async def node_diagnostics(self, node_id: str, *, probe: bool = False) -> NodeDiagnostics:
+        """One node's certificates and log format. Needs the monitor role.
+
+        Args:
+            probe: also test its disk and its missing links, which can take a few seconds.
+        """
+        self._require_known(node_id)
+        request = cluster_pb2.GetDiagnosticsRequest(probe=probe)
+        response = await self._pool.call(
+            lambda s: s.cluster.GetDiagnostics, request, within=self.timeout, node=node_id
+        )
+        return from_diagnostics(response)
+
+    def _require_known(self, node_id: str) -> None:
+        if node_id not in self._pool.nodes:
+            known = ", ".join(self._pool.nodes)
+            raise ValueError(f"{node_id!r} is not a node of this cluster; known nodes: {known}")
 
     async def list_members(self) -> list[Member]:
         """The members as the leader sees them, with the progress of those that are joining."""
@@ -101,9 +119,7 @@ class ClusterCalls(ServiceCalls):
             OSError: the file could not be written.
         """
         node = node_id or await self._pool.choose()
-        if node not in self._pool.nodes:
-            known = ", ".join(self._pool.nodes)
-            raise ValueError(f"{node!r} is not a node of this cluster; known nodes: {known}")
+        self._require_known(node)
         request = cluster_pb2.StreamSnapshotRequest()
         parts = self._pool.download(lambda s: s.cluster.StreamSnapshot, request, node=node)
         return await _backup.save(parts, Path(path), node_id=node, progress=progress)

@@ -17,6 +17,7 @@ from tocsin.client._handlers import JobFields, job_of
 from tocsin.client._portal import Portal
 from tocsin.client._runs import Progress
 from tocsin.client._triggered import TriggeredRun, TriggeredRuns
+from tocsin.diagnostics import NodeDiagnostics
 from tocsin.schedule import Schedule
 from tocsin.types import (
     Applied,
@@ -525,6 +526,10 @@ class Client:
         )
 
     # Cluster
+
+    def node_diagnostics(self, node_id: str, *, probe: bool = False) -> NodeDiagnostics:
+        """As AsyncClient.node_diagnostics."""
+        return self._portal.run(self._async.node_diagnostics(node_id, probe=probe))
 
     def cluster_status(self, node_id: str | None = None) -> ClusterStatus:
         """As AsyncClient.cluster_status."""

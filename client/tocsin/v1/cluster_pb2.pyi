@@ -889,3 +889,159 @@ class ApplyTzdataResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ApplyTzdataResponse: _TypeAlias = ApplyTzdataResponse  # noqa: Y015
+
+@_typing.final
+class GetDiagnosticsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROBE_FIELD_NUMBER: _builtins.int
+    probe: _builtins.bool
+    """Also fill `disk` and `link_faults`, which can take a few seconds. Default: false."""
+    def __init__(
+        self,
+        *,
+        probe: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["probe", b"probe"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDiagnosticsRequest: _TypeAlias = GetDiagnosticsRequest  # noqa: Y015
+
+@_typing.final
+class GetDiagnosticsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AlarmKindsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class LinkFaultsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CA_BUNDLE_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    SUPPORTED_SCHEMA_FIELD_NUMBER: _builtins.int
+    MAX_CLOCK_SKEW_FIELD_NUMBER: _builtins.int
+    ALARM_KINDS_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
+    LINK_FAULTS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    """The answering node."""
+    ca_bundle: _builtins.str
+    """The CA certificates that it has loaded, in PEM."""
+    certificate: _builtins.str
+    """The node certificate that it has loaded, in PEM."""
+    schema: _builtins.int
+    """The log format in use."""
+    supported_schema: _builtins.int
+    """The newest log format that it knows."""
+    @_builtins.property
+    def max_clock_skew(self) -> _duration_pb2.Duration:
+        """Its `raft.max_clock_skew`."""
+
+    @_builtins.property
+    def alarm_kinds(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The kind of each active alarm, by its text."""
+
+    @_builtins.property
+    def disk(self) -> Global___DiskProbe:
+        """Absent without `probe`."""
+
+    @_builtins.property
+    def link_faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Why a member is not connected, by node id."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+        ca_bundle: _builtins.str = ...,
+        certificate: _builtins.str = ...,
+        schema: _builtins.int = ...,
+        supported_schema: _builtins.int = ...,
+        max_clock_skew: _duration_pb2.Duration | None = ...,
+        alarm_kinds: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        disk: Global___DiskProbe | None = ...,
+        link_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "schema", b"schema", "supported_schema", b"supported_schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDiagnosticsResponse: _TypeAlias = GetDiagnosticsResponse  # noqa: Y015
+
+@_typing.final
+class DiskProbe(_message.Message):
+    """A test of a node's data directory."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
+    MIN_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    SYNC_LATENCY_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    free_bytes: _builtins.int
+    """Available to the node."""
+    min_free_bytes: _builtins.int
+    """Its `raft.disk_min_free`."""
+    error: _builtins.str
+    """Why the test failed; empty if it succeeded."""
+    @_builtins.property
+    def sync_latency(self) -> _duration_pb2.Duration:
+        """The median of a few small synced writes."""
+
+    def __init__(
+        self,
+        *,
+        free_bytes: _builtins.int = ...,
+        min_free_bytes: _builtins.int = ...,
+        sync_latency: _duration_pb2.Duration | None = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["sync_latency", b"sync_latency"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "free_bytes", b"free_bytes", "min_free_bytes", b"min_free_bytes", "sync_latency", b"sync_latency"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskProbe: _TypeAlias = DiskProbe  # noqa: Y015

@@ -39,6 +39,11 @@ class ClusterServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_cluster__pb2.GetStatusResponse.FromString,
                 _registered_method=True)
+        self.GetDiagnostics = channel.unary_unary(
+                '/tocsin.v1.ClusterService/GetDiagnostics',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsResponse.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/tocsin.v1.ClusterService/TransferLeadership',
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.SerializeToString,
@@ -96,6 +101,13 @@ class ClusterServiceServicer(object):
 
     def GetStatus(self, request, context):
         """Answered by the asked node itself, also when there is no leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetDiagnostics(self, request, context):
+        """The asked node's certificates and log format, and on request a test of its disk and links.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -186,6 +198,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=tocsin_dot_v1_dot_cluster__pb2.GetStatusRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_cluster__pb2.GetStatusResponse.SerializeToString,
             ),
+            'GetDiagnostics': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDiagnostics,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsResponse.SerializeToString,
+            ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
                     request_deserializer=tocsin_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.FromString,
@@ -264,6 +281,33 @@ class ClusterService(object):
             '/tocsin.v1.ClusterService/GetStatus',
             tocsin_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
             tocsin_dot_v1_dot_cluster__pb2.GetStatusResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetDiagnostics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/GetDiagnostics',
+            tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.GetDiagnosticsResponse.FromString,
             options,
             channel_credentials,
             insecure,

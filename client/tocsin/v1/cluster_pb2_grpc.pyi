@@ -33,6 +33,8 @@ class ClusterServiceStub:
     def __new__(cls, channel: _aio.Channel) -> ClusterServiceAsyncStub: ...
     GetStatus: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]
     """Answered by the asked node itself, also when there is no leader."""
+    GetDiagnostics: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetDiagnosticsRequest, _cluster_pb2.GetDiagnosticsResponse]
+    """The asked node's certificates and log format, and on request a test of its disk and links."""
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
     """Makes another node the leader; answered by the leader, when that node has taken over."""
     StreamSnapshot: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamSnapshotRequest, _cluster_pb2.StreamSnapshotResponse]
@@ -72,6 +74,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]  # type: ignore[assignment]
     """Answered by the asked node itself, also when there is no leader."""
+    GetDiagnostics: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetDiagnosticsRequest, _cluster_pb2.GetDiagnosticsResponse]  # type: ignore[assignment]
+    """The asked node's certificates and log format, and on request a test of its disk and links."""
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
     """Makes another node the leader; answered by the leader, when that node has taken over."""
     StreamSnapshot: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamSnapshotRequest, _cluster_pb2.StreamSnapshotResponse]  # type: ignore[assignment]
@@ -114,6 +118,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetStatusResponse, _abc.Awaitable[_cluster_pb2.GetStatusResponse]]:
         """Answered by the asked node itself, also when there is no leader."""
+
+    @_abc_1.abstractmethod
+    def GetDiagnostics(
+        self,
+        request: _cluster_pb2.GetDiagnosticsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetDiagnosticsResponse, _abc.Awaitable[_cluster_pb2.GetDiagnosticsResponse]]:
+        """The asked node's certificates and log format, and on request a test of its disk and links."""
 
     @_abc_1.abstractmethod
     def TransferLeadership(

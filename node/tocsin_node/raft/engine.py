@@ -131,6 +131,13 @@ logger = logging.getLogger(__name__)
 # (log index, stamp in UTC milliseconds, commands) -> one result per command. Must not raise.
 ApplyFn = Callable[[int, int, Sequence[bytes]], Sequence[object]]
 
+_decode_batch = msgspec.msgpack.Decoder(tuple[int, list[bytes]]).decode
+
+
+def commands_of(entry: bytes) -> tuple[int, list[bytes]] | None:
+    """The time and commands of a log entry; None for an entry of Raft's own."""
+    return _decode_batch(memoryview(entry)[1:]) if entry[:1] == REGULAR else None
+
 
 class Engine:
     """A member of a Raft group. Everything is called on the loop that ran `start`.
@@ -233,7 +240,6 @@ class Engine:
         self._announced_leader: str | None = None
 
         self._encode = msgspec.msgpack.Encoder().encode
-        self._decode = msgspec.msgpack.Decoder(tuple[int, list[bytes]]).decode
 
     # Life.
 
@@ -891,7 +897,7 @@ class Engine:
 
     def _apply_commands(self, index: int, entry: bytes) -> Sequence[object]:
         try:
-            stamp_ms, commands = self._decode(memoryview(entry)[1:])
+            stamp_ms, commands = _decode_batch(memoryview(entry)[1:])
             results = self._apply(index, stamp_ms, commands)
             if len(results) != len(commands):
                 raise AssertionError(f"{len(results)} results for {len(commands)} commands")

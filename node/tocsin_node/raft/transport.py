@@ -239,8 +239,14 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 self._callers[peer, address] = [self._loop.create_task(each) for each in work]
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
-        """Sets the contexts for new links."""
+        """Sets the contexts for new links, and ends the links of a CA that they do not trust."""
         self._tls = contexts
+        trusted = contexts[0].get_ca_certs(binary_form=True)
+        bundle = "".join(map(ssl.DER_cert_to_PEM_cert, trusted)).encode()
+        for link in list(self._greeting):
+            link.close()
+        for link in self._links.values():
+            link.outdated = not certs.is_issued_by(link.certificate, bundle)
 
     def introduce_as(self, identity: Identity) -> None:
         """What peers hear on new links from now on; those that are linked are told by a message."""
@@ -315,24 +321,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             await asyncio.sleep(UNLINKED_WARNING_S)
             if was_linked or self.is_linked(peer):
                 continue
-            reason = await self._diagnose(peer)
+            reason = await diagnose_link(self._members.own, peer)
             if not self.is_linked(peer):
                 own = self._members.own.id
                 logger.warning(
                     "%s: no link to node %s at %s: %s", own, peer.id, peer.address, reason
                 )
                 await asyncio.sleep(LOG_PERIOD_S - UNLINKED_WARNING_S)
-
-    async def _diagnose(self, peer: PeerNode) -> str:
-        """Probes the peer's port, since a node that waits to be dialled sees no error otherwise."""
-        try:
-            (await Dialer(peer.host, peer.port).connect()).close()
-        except Unreachable as error:
-            return str(error)
-        return (
-            "its port accepts connections; check its log, and that it can reach"
-            f" {self._members.own.address}"
-        )
 
     def _accept(self, fd: int, event: int) -> None:
         for _ in range(16):
@@ -573,6 +568,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def _watch(self) -> None:
         self._watcher = self._loop.call_later(WATCH_PERIOD_S, self._poller.call, self._watch)
+        # One at a time, so that the other links keep the quorum while it reconnects.
+        if outdated := next((link for link in self._links.values() if link.outdated), None):
+            outdated.close()
         now = self._loop.time()
         # After a stall of our own, silence proves nothing: what came meanwhile is not read yet.
         stalled = now - self._watched_at > 3 * WATCH_PERIOD_S
@@ -629,6 +627,8 @@ class _Link:
         self.node: PeerNode | None = None
         self.incarnation: Incarnation | None = None
         self.certified: NodeName | None = None
+        self.certificate = b""  # the peer's, in PEM
+        self.outdated = False  # the peer must prove its identity again
         self.spoken = False
         self.remote = _remote(sock)
         self._transport = transport
@@ -744,6 +744,7 @@ class _Link:
             self.close()
             return
         der = sock.getpeercert(binary_form=True)
+        self.certificate = ssl.DER_cert_to_PEM_cert(der or b"").encode()
         self.certified = certs.peer_name(der) if der else None
         if self.expected is not None and self.certified != self._expected_name():
             detail = f"{self.certified}, expected {self._expected_name()}"
@@ -869,6 +870,15 @@ class _Link:
         self._transport.poller.unsubscribe(self._fd)
         self._sock.close()
         self._transport.ended(self)
+
+
+async def diagnose_link(own: PeerNode, peer: PeerNode) -> str:
+    """Probes the peer's port, since a node that waits to be dialled sees no error otherwise."""
+    try:
+        (await Dialer(peer.host, peer.port).connect()).close()
+    except Unreachable as error:
+        return str(error)
+    return f"its port accepts connections; check its log, and that it can reach {own.address}"
 
 
 def check_address(node_id: str, address: str, *, loopback_only: bool) -> None:

@@ -31,6 +31,7 @@ from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.counts import restrict_status
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.diagnostics import DiagnosticMethods
 from tocsin_node.service.members import MemberMethods
 from tocsin_node.service.routing import LeaderStatus
 from tocsin_node.slicing import TimeSlice
@@ -44,7 +45,7 @@ BACKUP_CHUNK_BYTES = 1024 * 1024
 log = logging.getLogger(__name__)
 
 
-class ClusterService(MemberMethods):
+class ClusterService(MemberMethods, DiagnosticMethods):
     """Args:
     folder: where a backup may lie while it is sent; the node removes what is left at its start.
     worker_count: sessions that this node serves now.

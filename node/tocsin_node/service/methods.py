@@ -133,6 +133,7 @@ _ROWS = (
         Route.LEADER,
         p.recorded_admin(lambda request: request.node_id),
     ),
+    Method("ClusterService/GetDiagnostics", Effect.READ, Route.LOCAL, p.MONITOR),
     Method("ClusterService/GetTzdata", Effect.READ, Route.LEADER, p.MONITOR),
     Method("ClusterService/PreviewTzdata", Effect.READ, Route.LEADER, p.ADMIN),
     Method("ClusterService/ApplyTzdata", Effect.WRITE, Route.LEADER, p.recorded_admin()),

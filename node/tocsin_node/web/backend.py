@@ -90,9 +90,16 @@ class _SharedPool(Pool):
         super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id))
         self.tells = False
         self._read_ca = settings.ca
+        self._ca = settings.ca() if settings.ca else None
+
+    def _refresh_credentials(self) -> None:
+        if self._read_ca and (ca := self._read_ca()) != self._ca:
+            self._ca = ca
+            for node in list(self._links):
+                self._retire(node)
 
     def _open(self, address: str) -> Any:
-        return open_channel(address, self._read_ca() if self._read_ca else None)
+        return open_channel(address, self._ca)
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         token = _token.get()

@@ -17,7 +17,7 @@ from pathlib import Path
 from tocsin._platform.files import sync_folder
 from tocsin_node.raft.errors import WrongDataDir
 from tocsin_node.raft.storage.datadir import DataDir
-from tocsin_node.raft.storage.disk import DISK, Disk
+from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
 from tocsin_node.raft.storage.journal import Base, Journal
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
@@ -25,13 +25,13 @@ from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 ENTRIES_PER_SECOND = 2**20
 
 
-def inspect(backup: Path, *, cluster_id: str, disk: Disk = DISK) -> Snapshot:
+def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
     """Checks a backup from end to end.
 
     Raises:
         SnapshotDamaged, OSError; WrongDataDir: it is of another cluster.
     """
-    files = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=disk)
+    files = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
     found = files.inspect(backup)
     for _ in files.read(found):
         pass
@@ -56,6 +56,7 @@ def restore(
     node_id: str,
     at: int,
     incarnation: str,
+    forbid_downgrade: bool = False,
     disk: Disk = DISK,
 ) -> Snapshot:
     """Makes the data folder of one node from a backup. Blocks for as long as copying takes.
@@ -66,6 +67,7 @@ def restore(
         data_dir: empty, or not there yet.
         at: `restored_index`, the same on every node.
         incarnation: `new_incarnation`, the same on every node.
+        forbid_downgrade: the backup's state is too new for release 0.1.0.
 
     Returns:
         The snapshot that the node will start from.
@@ -74,7 +76,7 @@ def restore(
         WrongDataDir: the folder holds data, or the backup is of another cluster.
         SnapshotDamaged, OSError; DataDirInUse: a node runs on the folder.
     """
-    found = inspect(backup, cluster_id=cluster_id, disk=disk)
+    found = inspect(backup, cluster_id=cluster_id)
     if at < found.at:
         raise ValueError(f"the log cannot start at {at}: the backup ends at entry {found.at}")
     if data_dir.exists() and any(data_dir.iterdir()):
@@ -90,13 +92,15 @@ def restore(
         first_index=at,
     )
     try:
-        source = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=disk)
+        source = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
         target = SnapshotStore(folder.snapshots_path, cluster_id=cluster_id, disk=disk)
         target.load()
         made = target.write(Base(at, found.term), source.read(found))
         # With a journal that starts at the snapshot, losing the snapshot does not go unnoticed.
         # The node extends the segment to its configured size.
         Journal.open(folder.journal_path, segment_bytes=4096, disk=disk, snapshot=made.base).close()
+        if forbid_downgrade:
+            folder.forbid_downgrade()
         making.rename(data_dir)
         sync_folder(data_dir.parent)
         return replace(made, path=data_dir / made.path.relative_to(making))

@@ -8,12 +8,13 @@ folder is noticed (it may have forgotten entries and votes that others rely on),
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
 import secrets
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -196,6 +197,33 @@ class DataDir:
         if self._lock_fd >= 0:
             os.close(self._lock_fd)
             self._lock_fd = -1
+
+
+@contextlib.contextmanager
+def reading(path: Path) -> Iterator[dict[str, Any]]:
+    """Locks a stopped node's folder without changing it, and yields its identity.
+
+    Raises:
+        DataDirInUse, WrongDataDir, OSError.
+    """
+    file = path / IDENTITY_NAME
+    with contextlib.ExitStack() as stack:
+        try:
+            with contextlib.suppress(FileNotFoundError):  # A copy may lack the empty file.
+                lock(stack.enter_context((path / LOCK_NAME).open("rb")).fileno(), wait=False)
+            found = _read_json(file)
+        except BlockingIOError:
+            raise DataDirInUse(f"data folder {path} is in use; stop its node first") from None
+        except FileNotFoundError:
+            raise WrongDataDir(
+                f"{path} has no {IDENTITY_NAME}; name one node's directory, such as data/n1"
+            ) from None
+        except ValueError as error:
+            raise WrongDataDir(f"{file} cannot be read: {error}") from error
+        known = isinstance(found, dict) and found.get("format") in IDENTITY_FORMATS
+        if not known or not isinstance(found.get("cluster_id"), str):
+            raise WrongDataDir(f"{file} has an unknown format; use the release that wrote it")
+        yield found
 
 
 def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:

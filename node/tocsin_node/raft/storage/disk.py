@@ -80,4 +80,12 @@ class Disk:
         return found.f_bavail * found.f_frsize
 
 
+class _ReadOnly(Disk):
+    """Opens existing files for reading only, so that they can be on read-only media."""
+
+    def open(self, path: Path) -> int:
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+
 DISK = Disk()
+READ_ONLY = _ReadOnly()

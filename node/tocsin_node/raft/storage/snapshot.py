@@ -23,7 +23,7 @@ import msgspec
 
 from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, WrongDataDir
-from tocsin_node.raft.storage.disk import DISK, Disk
+from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
 from tocsin_node.raft.storage.journal import Base
 
 FORMAT_VERSION = 2  # adds the configuration; a file without one is written in format 1
@@ -108,6 +108,18 @@ class SnapshotStore:
         self._folder = folder
         self._cluster_id = cluster_id
         self._disk = disk
+
+    @classmethod
+    def of_file(cls, path: Path) -> SnapshotStore:
+        """A store that reads a backup of any cluster. Raises SnapshotDamaged or OSError."""
+        store = cls(path.parent, cluster_id="", disk=READ_ONLY)
+        with path.open("rb") as file:
+            store._cluster_id = store._decode_header(file.fileno(), path)[0].cluster_id
+        return store
+
+    @property
+    def cluster_id(self) -> str:
+        return self._cluster_id
 
     def load(self) -> list[Snapshot]:
         """The complete snapshots, newest first; removes what a crash left unfinished.
@@ -280,15 +292,22 @@ class SnapshotStore:
         if footer[:-4] != struct.pack("<Q32s", count, digest.digest()):
             raise SnapshotDamaged(path, end, "its chunks do not match its digest")
 
-    def _read_header(self, fd: int, path: Path) -> tuple[_Header, int]:
+    def _decode_header(self, fd: int, path: Path) -> tuple[_Header, int]:
         if self._disk.read_at(fd, len(_MAGIC), 0) != _MAGIC:
             raise SnapshotDamaged(path, 0, "it has no snapshot header")
         data, offset = self._read_chunk(fd, path, len(_MAGIC), self._disk.size(fd))
-        header = msgspec.msgpack.decode(data, type=_Header)
+        try:
+            header = msgspec.msgpack.decode(data, type=_Header)
+        except msgspec.DecodeError as error:  # Zeros pass the checksum.
+            raise SnapshotDamaged(path, len(_MAGIC), f"its header is invalid: {error}") from error
         if not 1 <= header.format_version <= FORMAT_VERSION:
             raise SnapshotDamaged(
                 path, 0, f"format {header.format_version}; this program reads 1 to {FORMAT_VERSION}"
             )
+        return header, offset
+
+    def _read_header(self, fd: int, path: Path) -> tuple[_Header, int]:
+        header, offset = self._decode_header(fd, path)
         if header.cluster_id != self._cluster_id:
             raise WrongDataDir(
                 f"snapshot {path} belongs to cluster {header.cluster_id}, not to {self._cluster_id}"

@@ -1,0 +1,75 @@
+"""Runs a step of `tocsin certs rotate` once every member is ready for it."""
+
+from __future__ import annotations
+
+import importlib
+import time
+from dataclasses import replace
+from pathlib import Path
+from shlex import quote
+
+import click
+
+from tocsin.cli._files import BadInput
+from tocsin.cli._options import Settings
+from tocsin.cli.cluster import ask_nodes
+from tocsin.diagnostics import NodeDiagnostics
+from tocsin.errors import FailedPrecondition, Unavailable
+
+POLL_S = 0.25
+_FOLLOWING = {"trust": "reissue", "reissue": "finish", "finish": "check"}
+
+
+def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
+    provision = importlib.import_module("tocsin_node.provision")
+    module = importlib.import_module("tocsin_node.rotation")
+    admin = folder / provision.ADMIN_FILE
+    if settings.credentials is None and admin.is_file():
+        settings = replace(settings, credentials=str(admin))
+    deadline = time.monotonic() + settings.timeout_s
+    while True:
+        try:
+            rotation = module.Rotation(folder, days=days)
+            changed = getattr(rotation, step)(_members(settings))
+            break
+        except provision.ERRORS as error:
+            raise BadInput(str(error)) from error
+        except module.NotLoaded as error:
+            if time.monotonic() >= deadline:
+                hint = "copy each node's certificate files to its host, then repeat this step"
+                raise FailedPrecondition(str(error), hint=hint) from error
+            time.sleep(POLL_S)
+    for path in changed:
+        click.echo(path)
+    if step == "check":
+        click.echo("every member uses the files in this folder", err=True)
+    else:
+        click.echo("copy each node's certificate files to its host", err=True)
+    if step in ("trust", "finish"):
+        command = f"tocsin certs trust {quote(str(folder / 'ca.crt'))} FILE..."
+        click.echo(f"update all other credential files: {command}", err=True)
+    if following := _FOLLOWING.get(step) or rotation.next_step():
+        click.echo(f"next: tocsin certs rotate {quote(str(folder))} {following}", err=True)
+
+
+def _members(settings: Settings) -> list[NodeDiagnostics]:
+    found = {}
+    for node in ask_nodes(settings):
+        with settings.at(node.api_address).client() as client:
+            try:
+                report = client.node_diagnostics(node.api_address)
+            except Unavailable as error:
+                raise Unavailable(
+                    f"cannot check member {node.id}: {error.message}",
+                    hint="every member must respond; start or remove it, or run tocsin doctor",
+                ) from error
+        found[report.node_id] = report
+    with settings.client() as client:
+        # Only the leader's list is certain to be complete.
+        missing = [member.id for member in client.list_members() if member.id not in found]
+    if missing:
+        raise Unavailable(
+            f"no endpoint reached member {', '.join(missing)}",
+            hint="pass one node's address with -e, so that all members are looked up",
+        )
+    return list(found.values())

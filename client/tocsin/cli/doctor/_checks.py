@@ -1,0 +1,198 @@
+"""The rules of `tocsin doctor`. They do no I/O."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from shlex import quote
+
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics
+from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
+
+SYNC_WARNING = timedelta(milliseconds=50)
+SYNC_FAILURE = timedelta(milliseconds=500)  # at which a leader hands over
+FREE_WARNING_FACTOR = 4  # times raft.disk_min_free
+
+CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
+_CLOCK_FIX = "run a time service such as NTP on every host"
+_ALARM_FIXES = {
+    "clock": _CLOCK_FIX,
+    "tzdata": "run tocsin cluster tzdata plan, then tocsin cluster tzdata apply",
+    "root_admins": "correct the node's cluster file, and run tocsin config validate",
+    "planning": "tocsin job list --filter alert=true shows the jobs",
+    "replication": "check the named node's log and disk; rejoin it if its data is damaged",
+}
+
+
+class Level(enum.StrEnum):
+    OK = "ok"
+    WARNING = "warning"
+    FAILED = "failed"
+    SKIPPED = "skipped"
+
+
+@dataclass(frozen=True)
+class Finding:
+    """The result of one check for one node, queue or cluster."""
+
+    check: str
+    subject: str
+    message: str
+    level: Level = Level.OK
+    fix: str = ""
+
+
+def graded(
+    check: str, subject: str, message: str, *, fix: str, fails: bool = False, warns: bool = False
+) -> Finding:
+    if not (fails or warns):
+        return Finding(check, subject, message)
+    return Finding(check, subject, message, Level.FAILED if fails else Level.WARNING, fix)
+
+
+def listed(
+    check: str, subject: str, problems: Iterable[str], *, otherwise: str, fix: str
+) -> list[Finding]:
+    failed = [Finding(check, subject, problem, Level.FAILED, fix) for problem in problems]
+    return failed or [Finding(check, subject, otherwise)]
+
+
+def node(report: NodeDiagnostics) -> Iterator[Finding]:
+    name, alarms = report.node_id, sorted(report.alarm_kinds.items())
+    yield from listed(
+        "links",
+        name,
+        (f"no link to {peer} at {why}" for peer, why in sorted(report.link_faults.items())),
+        otherwise="connected to every member",
+        fix=f"start the peer, check its name on {name}'s host, and open the Raft port both ways",
+    )
+    yield from listed(
+        "certificates",
+        name,
+        (text for text, kind in alarms if kind == "certificate"),
+        otherwise="valid, and not due for renewal",
+        fix=CERTIFICATE_FIX,
+    )
+    for text, kind in alarms:
+        if kind != "certificate":
+            fix = _ALARM_FIXES.get(kind, "remove the named cause; the node's log has details")
+            yield Finding("alarms", name, text, Level.FAILED, fix)
+    if report.disk is not None:
+        yield from disk(name, report.disk)
+
+
+def disk(name: str, probe: DiskProbe) -> Iterator[Finding]:
+    if probe.error:
+        fix = "check that the disk is healthy, has space and is writable by the node's user"
+        yield Finding("sync", name, probe.error, Level.FAILED, fix)
+        return
+    yield graded(
+        "sync",
+        name,
+        f"a synced write takes {probe.sync_latency.total_seconds() * 1000:.0f} ms",
+        fails=probe.sync_latency >= SYNC_FAILURE,
+        warns=probe.sync_latency >= SYNC_WARNING,
+        fix="put data_dir on a local SSD without other heavy writers",
+    )
+    yield graded(
+        "space",
+        name,
+        f"{probe.free_bytes >> 20} MiB free; writes stop below {probe.min_free_bytes >> 20} MiB",
+        fails=probe.free_bytes < probe.min_free_bytes,
+        warns=probe.free_bytes < FREE_WARNING_FACTOR * probe.min_free_bytes,
+        fix="enlarge the disk or free space on it, but delete nothing in the node's directory",
+    )
+
+
+def trust(reports: Sequence[NodeDiagnostics], own_bundle: str | None) -> Iterator[Finding]:
+    bundles = {_certificates(report.ca_bundle) for report in reports}
+    if len(bundles) > 1:
+        fix = "copy the current ca.crt to every node"
+        yield Finding("certificates", "cluster", "CA bundles differ", Level.WARNING, fix)
+    elif any(len(bundle) > 1 for bundle in bundles):
+        fix = "if you are rotating the CA, tocsin certs rotate FOLDER check names the next step"
+        yield Finding("certificates", "cluster", "several CAs are trusted", Level.WARNING, fix)
+    if own_bundle is not None and bundles and _certificates(own_bundle) not in bundles:
+        message, fix = "its CAs differ from the nodes'", "run tocsin certs trust ca.crt FILE"
+        yield Finding("certificates", "credential file", message, Level.WARNING, fix)
+
+
+def _certificates(pem: str) -> frozenset[str]:
+    parts = pem.split("-----BEGIN CERTIFICATE-----")[1:]
+    return frozenset("".join(part.partition("-----")[0].split()) for part in parts)
+
+
+def quorum(answers: Sequence[ClusterStatus], leader: str) -> Iterator[Finding]:
+    yield graded(
+        "quorum",
+        "cluster",
+        f"{leader} is the leader" if leader else "there is no leader",
+        fails=not leader,
+        fix="start and connect a majority; if its disks are lost, see tocsin backup extract --help",
+    )
+    for answer in answers:
+        if answer.rejoining:
+            fix = "tocsin cluster member list shows what it is waiting for"
+            yield Finding("quorum", answer.node_id, "has no vote yet", Level.WARNING, fix)
+        if answer.node_id == leader:
+            fix = "edit the cluster file, and restart the nodes one at a time"
+            for text in answer.warnings:
+                yield Finding("settings", "cluster", text, Level.WARNING, fix)
+
+
+def clocks(members: Sequence[Member], limit: timedelta) -> Iterator[Finding]:
+    for member in members:
+        if (skew := member.clock_skew) is not None:
+            yield graded(
+                "clocks",
+                member.id,
+                f"skew {skew.total_seconds():+.3f} s; the limit is {limit.total_seconds():g} s",
+                fails=abs(skew) > limit,
+                warns=abs(skew) > limit / 2,
+                fix=_CLOCK_FIX,
+            )
+
+
+def versions(
+    answers: Sequence[ClusterStatus], reports: Sequence[NodeDiagnostics]
+) -> Iterator[Finding]:
+    members = [member for answer in answers for member in answer.members]
+    for package, found in {
+        "tocsin": {answer.node_id: answer.version for answer in answers},
+        "tzdata": {each.id: each.tzdata_version for each in members if each.tzdata_version},
+    }.items():
+        yield graded(
+            "versions",
+            package,
+            ", ".join(f"{name} has {version}" for name, version in found.items()),
+            warns=len(set(found.values())) > 1,
+            fix=f"upgrade {package} on the older nodes, and restart them one at a time",
+        )
+    if reports:
+        used = max(report.schema for report in reports)
+        newest = max(report.supported_schema for report in reports)
+        yield graded(
+            "versions",
+            "log format",
+            f"{used} is in use, and {newest} is the newest",
+            warns=used < newest,
+            fix="upgrade and start every member; new features are unavailable until then",
+        )
+
+
+def queues(found: Iterable[Queue], workers: Sequence[WorkerInfo]) -> list[Finding]:
+    served = {queue for worker in workers if not worker.draining for queue in worker.queues}
+    return [
+        graded(
+            "queues",
+            queue.name,
+            f"no worker takes its runs; {queue.waiting_run_count} waiting",
+            fails=queue.waiting_run_count > 0,
+            warns=True,
+            fix=f"start a worker, such as tocsin worker shell --queue {quote(queue.name)}",
+        )
+        for queue in found
+        if queue.name not in served and not queue.paused
+    ] or [Finding("queues", "cluster", "every active queue has a worker")]

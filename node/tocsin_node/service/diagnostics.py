@@ -1,0 +1,74 @@
+"""The ClusterService method behind `tocsin doctor` and `tocsin certs rotate`."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tocsin.diagnostics import DiskProbe
+from tocsin.v1 import cluster_pb2
+from tocsin_node import certs
+from tocsin_node.core.command import SCHEMA
+from tocsin_node.host_checks import probe_disk
+from tocsin_node.raft.members import PeerNode
+from tocsin_node.raft.transport import diagnose_link
+from tocsin_node.reloading import NodeCertificates
+from tocsin_node.replica import Replica
+from tocsin_node.service.context import CallContext
+
+PROBE_WITHIN_S = 2.0  # less than a client waits for one try
+
+
+class DiagnosticMethods:
+    """A base class of `ClusterService`. A server that has `certificates` sets them."""
+
+    certificates: NodeCertificates | None = None
+    _replica: Replica
+    _disk_probe: asyncio.Task[DiskProbe] | None = None
+
+    async def GetDiagnostics(  # noqa: N802
+        self, request: cluster_pb2.GetDiagnosticsRequest, context: CallContext
+    ) -> cluster_pb2.GetDiagnosticsResponse:
+        replica, engine = self._replica, self._replica.engine
+        alarms = replica.alarms.by_kind(leads=engine.is_serving)
+        response = cluster_pb2.GetDiagnosticsResponse(
+            node_id=engine.node_id,
+            schema=replica.state.schema,
+            supported_schema=SCHEMA,
+            alarm_kinds={text: kind for kind, texts in alarms.items() for text in texts},
+        )
+        response.max_clock_skew.FromMilliseconds(replica.clock.max_skew_ms)
+        if self.certificates is not None:
+            pem = self.certificates.current.pem
+            response.ca_bundle = certs.only_certificates(pem.ca).decode()
+            response.certificate = certs.only_certificates(pem.cert).decode()
+        if request.probe:
+            disk, faults = await asyncio.gather(self._probe_disk(), self._link_faults())
+            response.link_faults.update(faults)
+            response.disk.free_bytes, response.disk.error = disk.free_bytes, disk.error
+            response.disk.min_free_bytes = disk.min_free_bytes
+            response.disk.sync_latency.FromTimedelta(disk.sync_latency)
+        return response
+
+    async def _probe_disk(self) -> DiskProbe:
+        """Callers share one probe, so a stuck disk holds only one thread."""
+        if self._disk_probe is None or self._disk_probe.done():
+            config, node_id = self._replica.config, self._replica.engine.node_id
+            self._disk_probe = asyncio.create_task(asyncio.to_thread(probe_disk, config, node_id))
+        try:
+            return await asyncio.wait_for(asyncio.shield(self._disk_probe), PROBE_WITHIN_S)
+        except TimeoutError:
+            return DiskProbe(error=f"a few synced writes took more than {PROBE_WITHIN_S:g} s")
+
+    async def _link_faults(self) -> dict[str, str]:
+        engine = self._replica.engine
+        peers = [engine.members[peer.id] for peer in engine.peer_status() if not peer.reachable]
+        reasons = await asyncio.gather(*(_link_fault(engine.members.own, peer) for peer in peers))
+        return {peer.id: reason for peer, reason in zip(peers, reasons, strict=True)}
+
+
+async def _link_fault(own: PeerNode, peer: PeerNode) -> str:
+    try:
+        reason = await asyncio.wait_for(diagnose_link(own, peer), PROBE_WITHIN_S)
+    except TimeoutError:
+        reason = "no response"
+    return f"{peer.address}: {reason}"

@@ -1,0 +1,112 @@
+"""`tocsin doctor` on clusters and hosts with known faults."""
+
+import json
+import socket
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+
+from tests.support.cluster import PATIENCE_S, running
+from tocsin import Client, Job, Unavailable
+from tocsin.cli import cli
+from tocsin.cli.doctor import _checks
+from tocsin_node import config, host_checks
+from tocsin_node.listening import listen
+from tocsin_node.verify.scratch import Scratch
+
+
+def problems(scratch, *arguments):
+    """Findings other than `ok`, without those that depend on the test machine's disk speed."""
+    options = ["-c", str(scratch.config), "--credentials", str(scratch.credentials or "")]
+    result = CliRunner().invoke(cli, ["doctor", "-o", "json", *options, *arguments])
+    report = json.loads(result.stdout)
+    assert result.exit_code == (0 if report["healthy"] else 8)
+    found = [each for each in report["findings"] if each["level"] != "ok"]
+    assert all(each["fix"] for each in found)
+    assert report["healthy"] == all(each["level"] == "warning" for each in found)
+    return {"{level} {check} {subject}".format(**each) for each in found if each["check"] != "sync"}
+
+
+async def test_faults_of_a_running_cluster(tmp_path):
+    with running(tmp_path, 3, secured=True) as cluster:
+        scratch = cluster.scratch
+
+        async def expect(*findings):
+            async def reported():
+                print(found := problems(scratch))
+                return found == set(findings)
+
+            await cluster.until(f"doctor reports {findings}", reported)
+
+        await expect()
+        async with cluster.client() as client:
+            client.timeout = PATIENCE_S
+            await client.create_job(Job(name="j", handler="h"))
+            await expect("warning queues default")
+            await client.trigger("j")
+            await expect("failed queues default")
+            scratch.start_worker("w", slots=1)
+            await expect()
+            scratch.kill("w")
+            await client.pause_queue("default")
+
+            # A file with both the certificate and the key must not reveal the key.
+            file = tmp_path / "certs/n1.crt"
+            certificate = file.read_text()
+            file.write_text("damaged")
+            await expect("failed certificates n1")
+            file.write_text(certificate + file.with_suffix(".key").read_text())
+            await expect()
+            assert (await client.node_diagnostics("n1")).certificate == certificate
+        scratch.kill("n3")
+        await expect("failed ports n3", "failed links n1", "failed links n2")
+        scratch.kill("n2")
+        await expect(
+            "failed ports n2", "failed ports n3", "failed links n1", "failed quorum cluster"
+        )
+
+
+def test_faults_of_a_host(tmp_path, monkeypatch):
+    scratch = Scratch(tmp_path, ["n1"], "", secured=True)
+    assert problems(scratch, "--node", "n1") == set()
+    assert not (tmp_path / "data").exists()
+    (tmp_path / "certs/n1.key").unlink()
+    monkeypatch.setattr(host_checks.DISK, "free_bytes", lambda path: 2**20)
+    with listen(config.load(scratch.config, {}).node("n1").raft_address):
+        found = problems(scratch, "--node", "n1")
+    assert found == {"failed certificates n1", "failed ports n1", "failed space n1"}
+
+
+def test_a_name_that_does_not_resolve(tmp_path, monkeypatch):
+    def unknown(*arguments, **options):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    scratch = Scratch(tmp_path, ["n1"], "")
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    assert problems(scratch) == {"failed names n1", "skipped quorum cluster"}
+
+
+@pytest.mark.parametrize(("sync_ms", "level"), [(2, "ok"), (60, "warning"), (700, "failed")])
+def test_sync_latency(tmp_path, monkeypatch, sync_ms, level):
+    syncs = []
+    monkeypatch.setattr(host_checks.DISK, "datasync", syncs.append)
+    monkeypatch.setattr(host_checks.HostClock, "elapsed_ms", lambda self: len(syncs) * sync_ms)
+    probe = host_checks.probe_disk(config.load(Scratch(tmp_path, ["n1"], "").config, {}), "n1")
+    assert probe.sync_latency == timedelta(milliseconds=sync_ms)
+    assert next(_checks.disk("n1", probe)).level == level
+
+
+def test_clock_skew():
+    members = [SimpleNamespace(id="n", clock_skew=timedelta(seconds=s)) for s in (0.1, 0.6, -2)]
+    levels = [each.level for each in _checks.clocks(members, timedelta(seconds=1))]
+    assert levels == ["ok", "warning", "failed"]
+
+
+def test_a_refused_connection_is_not_reported_as_a_timeout(tmp_path):
+    with (
+        Client(str(Scratch(tmp_path, ["n1"], "").config)) as client,
+        pytest.raises(Unavailable, match=r"GetStatus failed; n1 "),
+    ):
+        client.cluster_status("n1")

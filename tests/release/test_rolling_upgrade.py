@@ -1,0 +1,89 @@
+"""The upgrade page, from real processes of the last release to the current code and back."""
+
+import json
+import shutil
+from contextlib import suppress
+
+from tests.release.test_mixed_cluster import assert_same_state, make_leader
+from tests.support.cluster import PATIENCE_S
+from tests.support.folders import fingerprint
+from tests.support.load import Load
+from tests.support.released import python
+from tocsin import ApiError, AsyncClient, Job
+from tocsin_node.core.command import SCHEMA
+
+
+async def until_schema(cluster, client, schema, node_ids):
+    async def reached():
+        with suppress(ApiError):
+            return {(await client.node_diagnostics(node)).schema for node in node_ids} == {schema}
+
+    await cluster.until(f"{node_ids} use schema {schema}", reached)
+
+
+def assert_release_refuses(cluster, node_id):
+    scratch = cluster.scratch
+    scratch.kill(node_id)
+    before = fingerprint(scratch.folder / "data" / node_id)
+    cluster.start_node(node_id, released=True)
+    assert scratch.processes[node_id].wait(PATIENCE_S) != 0
+    assert "belongs to another format" in scratch.tail(node_id, 2)
+    assert fingerprint(scratch.folder / "data" / node_id) == before
+
+
+async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, released):
+    config, nodes = mixed.scratch.config, mixed.scratch.node_ids
+    config.write_text(config.read_text().replace("runs_per_job: 1000", "runs_per_job: 10000"))
+    for node_id in nodes:
+        mixed.start_node(node_id, released=True)
+    async with AsyncClient(str(config), timeout=PATIENCE_S) as client:
+        load = Load(mixed, client)
+        await load.start(released | {"TOCSIN_ENDPOINTS": str(config)})
+        await make_leader(mixed, client, "n1")
+
+        async def restart(node_id, *, old):
+            mixed.start_node(node_id, released=old)
+            await make_leader(mixed, client, node_id)
+            await load.progress()
+
+        await restart("n1", old=False)
+        await restart("n1", old=True)  # The way back is still open.
+        await restart("n1", old=False)
+        await restart("n2", old=False)
+        findings = json.loads(mixed.tocsin("doctor", "-o", "json").stdout)["findings"]
+        fixes = {each["subject"] for each in findings if each["fix"].startswith("upgrade")}
+        assert fixes == {"n3", "log format"}
+        await restart("n3", old=False)
+        await until_schema(mixed, client, SCHEMA, nodes)
+        assert_release_refuses(mixed, "n1")
+        await restart("n1", old=False)
+        await load.audit()
+        await assert_same_state(mixed, client)
+
+
+async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, released, tmp_path):
+    scratch, nodes = mixed.scratch, mixed.scratch.node_ids
+
+    def restore(variables, name):
+        scratch.stop()
+        for node_id in nodes:
+            shutil.rmtree(tmp_path / "data" / node_id)
+        python(variables, "-m", "tocsin", "restore", tmp_path / name, "-c", scratch.config)
+
+    async with AsyncClient(str(scratch.config), timeout=PATIENCE_S) as client:
+        for node_id in nodes:
+            mixed.start_node(node_id, released=True)
+        await client.create_job(Job(name="before", handler="h"))
+        await client.backup(tmp_path / "before")
+        for node_id in nodes:
+            mixed.start_node(node_id, released=False)
+        await until_schema(mixed, client, SCHEMA, nodes)
+        await client.create_job(Job(name="after", handler="h"))
+        await client.backup(tmp_path / "after")
+
+        restore({}, "after")
+        assert_release_refuses(mixed, "n1")
+        restore(released, "before")
+        for node_id in nodes:
+            mixed.start_node(node_id, released=True)
+        assert [job.name async for job in client.list_jobs()] == ["default/before"]
