@@ -65,12 +65,14 @@ def run_once(*flags: str) -> dict[str, Any]:
     """Runs this benchmark in a new process, with more time for set-up if it needs that."""
     for margin in (1.5, 3, 6):
         command = [sys.executable, "-m", "bench.mixed", "--json", f"--margin={margin}", *flags]
-        done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as done:
+            # `subprocess.run` would kill it on Ctrl-C, before it has stopped its nodes.
+            output, _ = done.communicate()
         if done.returncode != EXIT_SET_UP_LATE:
             break
     if done.returncode:
-        raise RuntimeError(f"bench.mixed {' '.join(flags)} failed: {done.stdout}")
-    found: dict[str, Any] = json.loads(done.stdout)
+        raise RuntimeError(f"bench.mixed {' '.join(flags)} failed: {output}")
+    found: dict[str, Any] = json.loads(output)
     return found
 
 

@@ -27,6 +27,7 @@ from typing import NoReturn
 
 from tocsin._transport import discovery
 from tocsin_node import gc_tuning
+from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
 from tocsin_node.log_format import log_to_stderr
 from tocsin_node.loop_monitor import LoopMonitor
@@ -87,7 +88,9 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     await server.start()
     node = server.node
     gc_tuning.set_thresholds()
-    monitor = LoopMonitor(server.metrics.observe_loop if server.metrics else None)
+    monitor = LoopMonitor(
+        HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
+    )
     monitoring = asyncio.create_task(monitor.run())
     collecting = asyncio.create_task(
         gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads)

@@ -11,13 +11,13 @@ import gc
 import logging
 import sys
 import threading
-import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
 from itertools import islice
-from pathlib import Path
 from typing import NamedTuple
+
+from tocsin._platform import cpu
 
 TICK_S = 0.05
 STALL_S = 0.2  # lag from which a warning is logged
@@ -52,15 +52,20 @@ class Usage(NamedTuple):
 
 
 class LoopMonitor:
-    """Watches the loop on which `run` is awaited.
+    """Watches the running event loop.
 
     Args:
         observe: called on each tick with the lag in seconds, and with its cause if it is a stall.
     """
 
-    def __init__(self, observe: Callable[[float, StallCause | None], None] | None = None) -> None:
+    def __init__(
+        self,
+        elapsed_ms: Callable[[], int],
+        observe: Callable[[float, StallCause | None], None] | None = None,
+    ) -> None:
+        self._elapsed_ms = elapsed_ms
         self._observe = observe
-        self._tick_s = time.monotonic()
+        self._tick_s = self._elapsed_ms() / 1_000
         self._sampler = self._tick_s, 0.0  # when it last ran, and its total delay until then
         self._stacks: Counter[str] = Counter()  # sampled since the last tick
 
@@ -83,8 +88,8 @@ class LoopMonitor:
             stop.set()
 
     def _usage(self) -> Usage:
-        now_s = time.monotonic()
-        return Usage(now_s, time.process_time(), _runnable_s(), self._frozen_s(now_s))
+        now_s = self._elapsed_ms() / 1_000
+        return Usage(now_s, cpu.used_s(), cpu.runnable_s(), self._frozen_s(now_s))
 
     def _frozen_s(self, now_s: float) -> float:
         sampled_s, frozen_s = self._sampler
@@ -107,7 +112,7 @@ class LoopMonitor:
 
     def _sample(self, thread_id: int, stop: threading.Event) -> None:
         while not stop.wait(SAMPLE_S):
-            now_s = time.monotonic()
+            now_s = self._elapsed_ms() / 1_000
             self._sampler = now_s, self._frozen_s(now_s)
             if now_s - self._tick_s > 2 * TICK_S:
                 self._stacks[_stack_of(thread_id)] += 1
@@ -126,11 +131,3 @@ def _stack_of(thread_id: int) -> str:
     finally:
         if was_enabled:
             gc.enable()
-
-
-def _runnable_s() -> float:
-    """Total time that the calling thread has waited on a run queue; 0 if the kernel omits it."""
-    try:
-        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
-    except (OSError, IndexError, ValueError):
-        return 0.0

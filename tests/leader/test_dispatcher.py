@@ -221,7 +221,7 @@ async def test_behind_many_cancelled_runs_nobody_else_waits() -> None:
                 await node.cancel(name)
             for worker in workers:
                 worker.credit(1)
-            await until(lambda: len(granted(node)) == 3)
+            await until(lambda: len(granted(node)) == 3, within_s=0.5)  # before any new credit
             assert granted(node) == [under_way, other, behind]
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.leader import HandClock, freeze, virtual
 from tocsin_node import slicing
+from tocsin_node.clock import HostClock
 from tocsin_node.loop_monitor import LoopMonitor, StallCause, Usage
 from tocsin_node.slicing import SharedSlice, TimeSlice
 
@@ -66,7 +67,9 @@ async def test_the_log_names_the_function_that_held_the_loop(caplog):
         time.sleep(0.8)
 
     seen = asyncio.Queue()
-    task = asyncio.ensure_future(LoopMonitor(lambda *tick: seen.put_nowait(tick)).run())
+    task = asyncio.ensure_future(
+        LoopMonitor(HostClock().elapsed_ms, lambda *tick: seen.put_nowait(tick)).run()
+    )
     await asyncio.sleep(0)
     slow_write()
     lag_s, cause = await seen.get()
@@ -77,10 +80,14 @@ async def test_the_log_names_the_function_that_held_the_loop(caplog):
 
 
 def test_a_frozen_process_blames_the_host():
-    program = (
-        "import asyncio; from tocsin_node.loop_monitor import LoopMonitor;"
-        "asyncio.run(LoopMonitor(print).run())"
-    )
+    program = """
+import asyncio
+from tocsin_node.clock import HostClock
+from tocsin_node.loop_monitor import LoopMonitor
+async def main():
+    await LoopMonitor(HostClock().elapsed_ms, print).run()
+asyncio.run(main())
+"""
     command = [sys.executable, "-uc", program]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:

@@ -161,7 +161,7 @@ MUTATIONS = (
         Placement.pick,
         "taken or ready.skips_left > 0",
         "True",
-        noticed_by=test_dispatcher.test_behind_many_cancelled_runs_a_herd_goes_on,
+        noticed_by=test_dispatcher.test_behind_many_cancelled_runs_nobody_else_waits,
     ),
     Mutation(
         "fires have no share of their own",
