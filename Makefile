@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast test-system test-hosts mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast test-system test-hosts test-openapi mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,7 +24,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
@@ -37,6 +37,9 @@ test-hosts: .venv/.installed ## test the wheel on hosts that are network namespa
 	$(BIN)/python -m pip --python .tools/hosts/bin/python install --quiet --disable-pip-version-check \
 	  --constraint requirements.lock "$$(echo build/hosts/*.whl)[node]"
 	$(BIN)/python -m pytest tests/hosts $(ARGS)
+
+test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP API; SEED=2 EXAMPLES=100 for more
+	$(BIN)/python -m pytest tests/openapi $(ARGS)
 
 test-system: .venv/.installed ## run the tests that need PostgreSQL or root
 	$(BIN)/python -m pytest tests/system $(ARGS)
@@ -156,6 +159,7 @@ clean: ## remove what make made: environments, caches, build output
 
 .tools/grpcio-tools/.installed: proto/tools.lock
 .tools/mypy-protobuf/.installed: proto/mypy-protobuf.lock
+.tools/schemathesis/.installed: tests/openapi/requirements.lock
 .tools/oldest/.installed: proto/oldest.lock
 .tools/%/.installed:
 	rm -rf $(@D)

@@ -38,6 +38,7 @@ _COMMANDS = {
     "job": ("job", "Create, inspect and control jobs."),
     "calendar": ("calendar", "Manage calendars of times when jobs must not run."),
     "run": ("run", "List, watch, wait for, cancel and retry runs."),
+    "logs": ("logs", "Print or follow the log of a run."),
     "notification": ("notification", "Send job events to a webhook or a command."),
     "queue": ("queue", "Limit and pause queues."),
     "namespace": ("queue", "Limit and pause namespaces."),

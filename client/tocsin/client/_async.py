@@ -17,6 +17,7 @@ from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
 from tocsin.client._fences import FenceCalls
 from tocsin.client._jobs import JobCalls
+from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
@@ -30,6 +31,7 @@ Endpoints = str | Path | Sequence[str] | None
 class AsyncClient(
     JobCalls,
     RunCalls,
+    LogCalls,
     CalendarCalls,
     QueueCalls,
     FenceCalls,

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, Unpack
 
+from tocsin._log_chunk import LogChunk
 from tocsin._transport.channel import Pool
 from tocsin.access import AccessEvent, AccessPolicy, Identity, IssuedToken, Token
 from tocsin.calendar import Calendar, CalendarApplied, CalendarPreview, OnExcluded
@@ -268,6 +269,12 @@ class Client:
     ) -> Iterator[RunChanges]:
         """As AsyncClient.watch_runs."""
         return self._portal.iterate(self._async.watch_runs(parent, filter, from_revision))
+
+    def read_log(
+        self, name: str, *, attempt: int | None = None, follow: bool = False
+    ) -> Iterator[LogChunk]:
+        """As AsyncClient.read_log."""
+        return self._portal.iterate(self._async.read_log(name, attempt=attempt, follow=follow))
 
     def wait_run(self, name: str, timeout: float | None = None) -> Run:
         """As AsyncClient.wait_run."""

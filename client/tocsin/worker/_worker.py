@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import gc
 import importlib.metadata
 import itertools
@@ -30,6 +31,7 @@ from tocsin._transport.channel import Pool, quiet_poller, resolve
 from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
+from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
 from tocsin.worker import _process, _signals
 from tocsin.worker._assigned import Assigned
@@ -42,6 +44,7 @@ from tocsin.worker._attempt import (
     Setting,
 )
 from tocsin.worker._executor import Handover, Runner
+from tocsin.worker._logs import FLUSH_S, Uploader, capturing
 from tocsin.worker._session import Ended, Identity, Session
 from tocsin.worker._threads import ThreadRunner
 
@@ -68,6 +71,7 @@ class Worker:
         slots: how many attempts may be under way at once, 1 to 10,000.
         worker_id: for people; default: host name and process id.
         labels: for people and filters.
+        capture_logging: copy what handlers log with `logging` to the logs of their runs.
 
     A handler is called as `function(context, **arguments)`, with the members of the payload, a JSON
     object, as arguments. What it returns must be JSON of at most 16 KiB. If it raises, the attempt
@@ -83,6 +87,7 @@ class Worker:
         worker_id: str | None = None,
         labels: Mapping[str, str] | None = None,
         credentials: str | Path | None = None,
+        capture_logging: bool = True,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -90,6 +95,7 @@ class Worker:
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         self.endpoints = endpoints
         self.credentials = credentials
+        self.capture_logging = capture_logging
         self.queues = tuple(queues)
         self.slots = slots
         self.worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}"
@@ -231,7 +237,9 @@ class Worker:
         Raises:
             ApiError: the cluster refuses this worker.
         """
-        session = self._open(lambda: Pool(resolve(self.endpoints, self.credentials)))
+        nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
+        logs, flush_s = Uploader(lambda: Pool(nodes()), log_urls), FLUSH_S
+        session = self._open(lambda: Pool(nodes()), logs=logs)
         finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         thread = threading.Thread(
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True
@@ -239,9 +247,10 @@ class Worker:
         drainer = asyncio.create_task(self._drain_on(stop)) if stop is not None else None
         thread.start()
         try:
-            with _signals.reset_in_children():
+            with _signals.reset_in_children(), capturing(logs, enabled=self.capture_logging):
                 await asyncio.shield(finished)
         except asyncio.CancelledError:
+            flush_s = 1.0
             session.abort()
             await finished
             raise
@@ -251,6 +260,7 @@ class Worker:
             self._session = None
             if finished.done():
                 thread.join()
+            await logs.close(flush_s)
 
     def drain(self, reason: str = "drained") -> None:
         """Takes no more runs; serving ends when those under way are reported. From any thread."""
@@ -267,6 +277,7 @@ class Worker:
         pool: Callable[[], Pool],
         *,
         setting: Setting | None = None,
+        logs: Uploader | None = None,
     ) -> Session:
         """A session that the caller runs; async handlers run on the calling loop."""
         if self._session is not None:
@@ -289,7 +300,7 @@ class Worker:
         ends: Handover[list[Ended]] = Handover(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
-        self._host = Host(self.worker_id, self._setting, session.save, ends)
+        self._host = Host(self.worker_id, self._setting, session.save, ends, logs)
         self._threads = ThreadRunner(ends.send)
         runner = Runner(self._host.tell)
         self._begun = Handover(

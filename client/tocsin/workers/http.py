@@ -102,6 +102,7 @@ def create_http_worker(
         worker_id=worker_id,
         labels=labels,
         credentials=credentials,
+        capture_logging=False,  # libraries log URLs and headers, which may hold secrets
     )
     worker.add_handler(HANDLER, handle, raw=True)
     return worker

@@ -13,6 +13,7 @@ from tocsin.v1 import (
     cluster_pb2_grpc,
     fence_pb2_grpc,
     job_pb2_grpc,
+    log_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
     worker_pb2_grpc,
@@ -25,6 +26,7 @@ def register_services(services: Services, server: grpc.aio.Server) -> None:
     registrations: tuple[tuple[Callable[[Any, grpc.aio.Server], None], object], ...] = (
         (job_pb2_grpc.add_JobServiceServicer_to_server, services.jobs),
         (run_pb2_grpc.add_RunServiceServicer_to_server, services.runs),
+        (log_pb2_grpc.add_LogServiceServicer_to_server, services.logs),
         (worker_pb2_grpc.add_WorkerServiceServicer_to_server, services.workers),
         (queue_pb2_grpc.add_QueueServiceServicer_to_server, services.queues),
         (fence_pb2_grpc.add_FenceServiceServicer_to_server, services.fences),

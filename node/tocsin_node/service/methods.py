@@ -84,6 +84,12 @@ _ROWS = (
     Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
     Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
     Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent)),
+    Method(
+        "LogService/LocateLog",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.per_item(Role.OPERATOR, Role.WORKER),
+    ),
     Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
     Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
     Method(

@@ -11,6 +11,7 @@ from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
 from tocsin_node.service.jobs.service import JobService
 from tocsin_node.service.queues import QueueService
+from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs import RunService
 from tocsin_node.service.workers.service import WorkerService
 
@@ -35,6 +36,7 @@ class Services:
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
         self.access = AccessService(replica, slices)
+        self.logs = LogService(replica)
         self.fences = FenceService(replica)
         self.calendars = CalendarService(replica, slices, group.zones)
         self.cluster = ClusterService(

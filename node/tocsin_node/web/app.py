@@ -13,7 +13,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from tocsin.errors import ApiError
-from tocsin_node.web import api, pages, sessions
+from tocsin_node.web import api, logs, pages, sessions
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
 from tocsin_node.web.guards import Guards
@@ -25,6 +25,7 @@ def create_app(settings: Settings) -> Starlette:
         routes=[
             Route("/healthz", _health),
             *sessions.ROUTES,
+            *logs.ROUTES,
             *api.ROUTES,
             *pages.ROUTES,
         ],
@@ -40,7 +41,7 @@ def create_app(settings: Settings) -> Starlette:
 
 @contextlib.asynccontextmanager
 async def _lifespan(app: Starlette) -> AsyncIterator[None]:
-    async with contextlib.aclosing(app.state.backend):
+    async with contextlib.aclosing(app.state.backend), logs.running(app):
         yield
 
 

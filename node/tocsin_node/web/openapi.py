@@ -13,11 +13,12 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 import tocsin.v1
-from tocsin_node.web import events
+from tocsin_node.web import events, logs
 
 REQUEST_ID_HEADER = "Tocsin-Request-Id"
 BASE64 = re.compile(r"[A-Za-z0-9+/_\r\n-]*+[=\r\n]*")
@@ -89,7 +90,7 @@ def document() -> Json:
             f"returned in the header `{REQUEST_ID_HEADER}`.",
         },
         "security": [{"token": []}],
-        "paths": paths,
+        "paths": paths | {logs.PATH: {"get": _read_log()}},
         "components": {
             "schemas": schemas,
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
@@ -112,6 +113,21 @@ def _operation(method: MethodDescriptor, schemas: Json) -> Json:
         **({"x-stream": True} if method.server_streaming else {}),
         "requestBody": {"required": True, "content": request},
         "responses": {"200": success, "default": _FAILURE},
+    }
+
+
+def _read_log() -> Json:
+    query = msgspec.json.schema(logs.Query)["$defs"]["Query"]
+    content = {kind: {"schema": _STRING} for kind in ("text/plain", events.MEDIA_TYPE)}
+    return {
+        "operationId": "ReadLog",
+        "tags": ["LogService"],
+        "description": "Reads or follows the log of an attempt.",
+        "parameters": [
+            {"name": name, "in": "query", "required": name in query["required"], "schema": schema}
+            for name, schema in query["properties"].items()
+        ],
+        "responses": {"200": {"description": "The log.", "content": content}, "default": _FAILURE},
     }
 
 

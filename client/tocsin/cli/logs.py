@@ -1,0 +1,93 @@
+"""`tocsin logs`: prints or follows the log of a run."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin.cli import _names, _output
+from tocsin.cli._options import (
+    Settings,
+    config_option,
+    endpoint_option,
+    pass_settings,
+    timeout_option,
+)
+from tocsin.errors import InvalidArgument, NotAllowed, NotFound
+
+if TYPE_CHECKING:
+    from tocsin import Client, LogChunk
+
+_JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z$).+")
+_BETWEEN_BREAKS = re.compile(r"[^\n\t]+")
+
+
+@click.command(short_help="Print or follow the log of a run.")
+@click.argument("name", metavar="JOB|RUN")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing until the attempt ends.")
+@click.option(
+    "--attempt",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Attempt number.  [default: the latest]",
+)
+@config_option
+@endpoint_option
+@timeout_option
+@pass_settings
+def logs(settings: Settings, /, *, name: str, follow: bool, attempt: int | None) -> None:
+    """Print a command's output, or what a Python handler logged.
+
+    For a job, prints its latest run that has started. With --follow, waits for a pending run if
+    none is running. On a terminal, control characters are shown as text; a pipe or file receives
+    the exact bytes.
+
+    \b
+    Examples:
+      tocsin logs hello -f
+      tocsin logs hello/20261129T070000Z --attempt 1 > attempt-1.log
+    """
+    with settings.client() as client:
+        run = _run_name(client, name, follow)
+        _print(client.read_log(run, attempt=attempt, follow=follow))
+
+
+def _run_name(client: Client, name: str, follow: bool) -> str:
+    if not _names.is_job(name):
+        try:
+            return client.get_run(name).name
+        except (NotFound, InvalidArgument, NotAllowed):
+            # Two parts can also be a namespace and a job.
+            if name.count("/") != 1 or not _JOB_PART.fullmatch(name.partition("/")[2]):
+                raise
+    job, chosen = _names.parent_of(name), ""
+    for run in client.list_runs(job):
+        is_over = run.end_time is not None
+        if (run.attempts and not (is_over and chosen)) or (follow and not is_over):
+            chosen = run.name
+        if run.attempts:
+            break
+    if not chosen:
+        client.get_job(job)
+        raise NotFound(f"no run of {job} has started", reason="RUN_NOT_FOUND")
+    _output.note(f"log of {chosen}")
+    return chosen
+
+
+def _print(chunks: Iterable[LogChunk]) -> None:
+    decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+    for chunk in chunks:
+        if chunk.excerpt:
+            instead = "; showing the excerpt from the run's record" if chunk.data else ""
+            _output.note(f"no log is available for this attempt{instead}")
+        if sys.stdout.isatty():
+            text = decoder.decode(bytes(chunk)).replace("\r\n", "\n")
+            click.echo(_BETWEEN_BREAKS.sub(lambda part: _output.safe(part[0]), text), nl=False)
+        else:
+            click.echo(bytes(chunk), nl=False)
+    click.echo(decoder.decode(b"", final=True), nl=False)

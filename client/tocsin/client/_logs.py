@@ -1,0 +1,136 @@
+"""The `AsyncClient` method that reads run logs from the web processes."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import logging
+import time
+from collections.abc import AsyncGenerator, AsyncIterator
+
+from tocsin import _runlog
+from tocsin._log_chunk import LogChunk
+from tocsin._transport.channel import Pool
+from tocsin.client._base import ServiceCalls
+from tocsin.errors import ApiError, NotFound, Unavailable
+from tocsin.v1 import log_pb2, run_pb2
+from tocsin.v1.log_pb2_grpc import LogServiceStub
+
+_WAITING = (run_pb2.RUN_STATE_PENDING, run_pb2.RUN_STATE_RETRY_WAIT)
+
+log = logging.getLogger("tocsin")
+
+
+class LogCalls(ServiceCalls):
+    """Reading run logs."""
+
+    async def read_log(
+        self, name: str, *, attempt: int | None = None, follow: bool = False
+    ) -> AsyncIterator[LogChunk]:
+        """The log of one attempt of a run, in order. Needs the operator role.
+
+        If no log is stored or reachable, yields the excerpt from the run's record instead.
+
+        Args:
+            attempt: its number; None for the latest.
+            follow: wait for the attempt to start, and continue until it ends. For a run that is
+                waiting, the latest attempt is then the next one.
+
+        Raises:
+            NotFound: there is no such run or attempt.
+            Unavailable: the web processes became unreachable part of the way through.
+        """
+        if attempt is not None and attempt < 1:
+            raise ValueError(f"attempt is {attempt}: it must be at least 1")
+        run, found = await self._attempt(name, attempt or 0, follow)
+        token = found.fencing_token
+        if urls := await log_urls(self._pool, self.timeout, run.name, token):
+            started = False
+            follow |= bool(found.outcome)  # a web process may not have seen the end yet
+            try:
+                async with contextlib.aclosing(self._chunks(urls, run.name, token, follow)) as read:
+                    async for chunk in read:
+                        started = True
+                        yield chunk
+                return
+            except Unavailable as error:
+                if started:
+                    raise
+                log.warning("cannot read the full log: %s", error)
+        while follow and not found.outcome:
+            await asyncio.sleep(_runlog.POLL_S)
+            run, found = await self._attempt(name, found.number, follow)
+        data, is_whole = _runlog.excerpt(run, found)
+        if data or not is_whole:
+            yield LogChunk(0, data, excerpt=not is_whole)
+
+    async def _attempt(
+        self, name: str, number: int, wait: bool
+    ) -> tuple[run_pb2.Run, run_pb2.Attempt]:
+        request = run_pb2.GetRunRequest(name=name)
+        skipped = None  # the attempt that had already ended when the wait began
+        is_first = True
+        while True:
+            run = (await self._pool.call(lambda s: s.runs.GetRun, request, within=self.timeout)).run
+            found = _runlog.find_attempt(run, number)
+            may_wait = wait and not run.HasField("end_time")
+            if is_first and found and not number and run.state in _WAITING:
+                skipped = found.fencing_token
+            if found and not (may_wait and found.fencing_token == skipped):
+                return run, found
+            if not may_wait or 0 < number <= run.attempt_count:
+                problem = f"has no attempt {number}" if number else "has not started"
+                raise NotFound(f"run {run.name} {problem}", reason="ATTEMPT_NOT_FOUND")
+            is_first = False
+            await asyncio.sleep(_runlog.POLL_S)
+
+    async def _chunks(
+        self, urls: list[str], run: str, token: int, follow: bool
+    ) -> AsyncGenerator[LogChunk, None]:
+        from tocsin._transport.web import WebClient  # noqa: PLC0415 - few programs read logs
+
+        offset, first_size, deadline = 0, None, None
+        with contextlib.closing(WebClient(self.timeout)) as web:
+            while True:
+                body = {"run": run, "fencing_token": token, "offset": offset}
+                try:
+                    page = await asyncio.to_thread(
+                        web.post_any,
+                        urls,
+                        _runlog.READ_PATH,
+                        body,
+                        **_runlog.web_access(self._pool),
+                    )
+                except Unavailable:
+                    deadline = deadline or time.monotonic() + self.timeout
+                    if first_size is None or time.monotonic() > deadline:
+                        raise
+                    await asyncio.sleep(_runlog.POLL_S)
+                    continue
+                deadline = None
+                first_size = page["size"] if first_size is None else first_size
+                data = base64.b64decode(page["data"])
+                chunk = LogChunk(offset, data, page["missing"], page["excerpt"], page["cut_off"])
+                if bytes(chunk) or chunk.excerpt:
+                    yield chunk
+                offset += len(data) + chunk.missing
+                if page["done"] or (page["running"] and not follow and offset >= first_size):
+                    return
+                if offset >= page["size"]:
+                    await asyncio.sleep(_runlog.POLL_S)
+
+
+async def log_urls(pool: Pool, within: float, run: str = "", token: int = 0) -> list[str]:
+    """The web addresses to use for logs; none if the cluster stores no logs."""
+    request = log_pb2.LocateLogRequest(run=run, fencing_token=token, stale_ok=not run)
+    try:
+        found = await pool.call(
+            lambda s: LogServiceStub(s.channel).LocateLog, request, within=within
+        )
+    except ApiError as error:
+        if type(error) is ApiError and not error.reason:  # an older node lacks the method
+            return []
+        raise
+    configured = pool.credentials.current().web if pool.credentials and found.stores else ()
+    return list(dict.fromkeys([*configured, *found.stores.values()]))

@@ -1,0 +1,1 @@
+"""Run logs: best-effort files of the web processes, kept outside Raft on two members each."""

@@ -1,0 +1,69 @@
+"""Decides who may read or write an attempt's log, and names the members that store logs."""
+
+from __future__ import annotations
+
+import hashlib
+
+from tocsin import _runlog
+from tocsin._transport.addresses import is_loopback
+from tocsin.v1 import log_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations
+from tocsin_node.core.model import namespace_of
+from tocsin_node.replica import Replica
+from tocsin_node.service import _convert
+from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
+from tocsin_node.service.access.leases import may_report
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+
+
+class LogService(ServiceBase):
+    async def LocateLog(  # noqa: N802
+        self, request: log_pb2.LocateLogRequest, context: CallContext
+    ) -> log_pb2.LocateLogResponse:
+        await self._fresh(request.stale_ok, context)
+        return _locate(self._replica, request, context.caller)
+
+
+def _locate(
+    replica: Replica, request: log_pb2.LocateLogRequest, caller: Caller
+) -> log_pb2.LocateLogResponse:
+    response = log_pb2.LocateLogResponse(stores=_stores(replica), principal=caller.name)
+    if not request.run:
+        return response
+    faults, state, token = Violations(), replica.state, request.fencing_token
+    name = admission.run_name(request.run, "run", faults)
+    faults.refuse_if_any()
+    if not request.write:
+        caller.require(Role.OPERATOR, namespace_of(name), "to read logs")
+    elif caller is not ANONYMOUS and not (token and may_report(state, caller, name, token)):
+        raise RequestError("PERMISSION_DENIED", f"{caller.name} has no such attempt of {name}")
+    stored = state.runs.get(name)
+    if stored is None:
+        raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
+    run = _convert.run(state, stored)
+    attempt = _runlog.find_attempt(run, request.attempt, token)
+    if attempt is None:
+        problem = "has no such attempt" if run.attempts else "has not started"
+        raise RequestError("ATTEMPT_NOT_FOUND", f"run {name} {problem}", detail={"run": name})
+    # After a restore, a name and token can recur, but not with the same start time.
+    identity = f"{name}\n{attempt.fencing_token}\n{attempt.start_time.ToMilliseconds()}"
+    response.key = hashlib.sha256(identity.encode()).hexdigest()
+    response.run, response.attempt = name, attempt.number
+    response.fencing_token = attempt.fencing_token
+    if attempt.outcome and not request.write:
+        ended_ms = replica.clock.now_ms() - attempt.end_time.ToMilliseconds()
+        response.ended_duration.FromMilliseconds(max(0, ended_ms))
+        response.excerpt, response.excerpt_is_whole = _runlog.excerpt(run, attempt)
+    return response
+
+
+def _stores(replica: Replica) -> dict[str, str]:
+    """Leaves out a networked node's loopback address, which on other hosts is someone else's."""
+    members, listed = replica.engine.members, replica.config.web_urls()
+    return {
+        node: listed.get(node) or f"{'http' if is_loopback(address) else 'https'}://{address}"
+        for node, address in members.addresses("web").items()
+        if not is_loopback(address) or is_loopback(members.addresses("api")[node])
+    }

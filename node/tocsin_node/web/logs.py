@@ -1,0 +1,171 @@
+"""The HTTP endpoints of run logs: one for browsers and curl, and JSON calls for Tocsin itself."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import logging
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from tocsin._log_chunk import LogChunk
+from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, POLL_S, READ_PATH
+from tocsin.v1.log_pb2 import LocateLogRequest
+from tocsin_node.runlogs.cluster import MEMBER_PATH, Chunk, ClusterLogs, Offset, Position
+from tocsin_node.runlogs.store import Store
+from tocsin_node.web import events, guards
+from tocsin_node.web.sessions import token_of
+from tocsin_node.web.settings import Settings
+
+PATH = "/v1/logs"
+EXPIRE_EVERY_S = 600.0
+CALLS_MAX = 16  # per endpoint that carries chunks, which bounds their memory
+BODY_TIMEOUT_S = 10.0
+
+log = logging.getLogger(__name__)
+
+
+class Query(msgspec.Struct, forbid_unknown_fields=True):
+    run: Annotated[str, Meta(min_length=1, max_length=1024, description="The run's name.")]
+    attempt: Annotated[int, Meta(ge=0, le=2**31 - 1, description="0 for the latest.")] = 0
+    fencing_token: Annotated[int, Meta(ge=0, le=2**63 - 1, description="Of the attempt.")] = 0
+    offset: Annotated[Offset, Meta(description="Skip this many bytes.")] = 0
+    tail: Annotated[Offset, Meta(description="Start this many bytes before the end.")] = 0
+    follow: Annotated[bool, Meta(description="Continue until the attempt ends.")] = False
+    download: Annotated[bool, Meta(description="Have a browser save the log.")] = False
+    format: Literal["text", "events"] = "text"
+
+
+@contextlib.asynccontextmanager
+async def running(app: Starlette) -> AsyncIterator[None]:
+    """Provides `app.state.logs`, and deletes expired logs meanwhile."""
+    settings: Settings = app.state.settings
+    store, expiry = None, None
+    if config := settings.config:
+        folder = config.node_data_dir(settings.node_id) / "logs"
+        store = Store(folder, config.raft.disk_min_free_bytes)
+        expiry = asyncio.create_task(_expire(store))
+    app.state.log_slots = {route.path: asyncio.Semaphore(CALLS_MAX) for route in ROUTES}
+    app.state.logs = ClusterLogs(
+        app.state.backend.call,
+        lambda: settings.ca().decode() if settings.ca else "",
+        settings.node_id or None,
+        store,
+    )
+    try:
+        yield
+    finally:
+        app.state.logs.close()
+        if expiry:
+            expiry.cancel()
+
+
+async def _expire(store: Store) -> None:
+    while True:
+        try:
+            await asyncio.to_thread(store.expire)
+        except OSError as error:
+            log.warning("cannot delete expired run logs: %s", error)
+        await asyncio.sleep(EXPIRE_EVERY_S)
+
+
+async def _read(request: Request) -> Response:
+    logs: ClusterLogs = request.app.state.logs
+    token = token_of(request)
+    try:
+        query = msgspec.convert(dict(request.query_params), Query, strict=False)
+    except msgspec.ValidationError as error:
+        raise HTTPException(400, f"invalid query: {error}") from None
+    wanted = LocateLogRequest(
+        run=query.run, attempt=query.attempt, fencing_token=query.fencing_token
+    )
+    found = await logs.locate(token, wanted, confirm=True)
+    at = Position(found.run, found.fencing_token, query.offset)
+    if (resumed := events.last_position(request)) is not None:
+        at.offset = resumed
+    elif query.tail:
+        at.offset = max(at.offset, (await logs.read(token, at)).size - query.tail)
+    chunks = _chunks(logs, token, at, query.follow or found.HasField("ended_duration"))
+    if query.format == "events":
+        return await events.stream(_events(chunks))
+    file = re.sub(r"[^A-Za-z0-9._-]", "_", f"{found.run}.{found.attempt}.log")
+    headers = {"Content-Disposition": f'attachment; filename="{file}"'} if query.download else {}
+    return await events.stream((bytes(chunk) async for chunk in chunks), "text/plain", headers)
+
+
+async def _chunks(
+    logs: ClusterLogs, token: str, at: Position, follow: bool
+) -> AsyncIterator[LogChunk]:
+    """Yields an empty chunk for each poll that finds nothing."""
+    first_size = None
+    while True:
+        page = await logs.read(token, at)
+        first_size = page.size if first_size is None else first_size
+        yield LogChunk(at.offset, page.data, page.missing, page.excerpt, page.cut_off)
+        at.offset += len(page.data) + page.missing
+        if page.done or (page.running and not follow and at.offset >= first_size):
+            return
+        if at.offset >= page.size:
+            await asyncio.sleep(POLL_S)
+
+
+async def _events(chunks: AsyncIterator[LogChunk]) -> AsyncGenerator[bytes, None]:
+    """Events end at whole characters, so resuming from an event's id splits none."""
+    held, end, chunk = b"", 0, LogChunk(0)
+    async for chunk in chunks:
+        data, end = held + chunk.data, chunk.offset + len(chunk.data)
+        text, used = codecs.utf_8_decode(data, "replace", bool(chunk.missing))
+        held = data[used:]
+        yield _output(end - len(data), used, text) if used else b":\n\n"
+        if chunk.missing:
+            gap = {"offset": end, "size": chunk.missing}
+            yield events.event(gap, name="gap", position=end + chunk.missing)
+    if held:
+        yield _output(end - len(held), len(held), held.decode(errors="replace"))
+    yield events.event({"excerpt": chunk.excerpt, "cutOff": chunk.cut_off}, name="end")
+
+
+def _output(offset: int, size: int, text: str) -> bytes:
+    data = {"offset": offset, "size": size, "text": text}
+    return events.event(data, name="output", position=offset + size)
+
+
+def _call(
+    path: str, kind: type[Position], method: Callable[[ClusterLogs, str, Any], Awaitable[object]]
+) -> Route:
+    async def endpoint(request: Request) -> Response:
+        token, state = token_of(request), request.app.state
+        await state.logs.admit(token)  # first, so that strangers cannot occupy the slots
+        async with state.log_slots[path]:
+            try:
+                async with asyncio.timeout(BODY_TIMEOUT_S):
+                    body = await guards.read_body(request, 2 * CHUNK_BYTES)
+                argument = msgspec.json.decode(body, type=kind)
+            except TimeoutError:
+                raise HTTPException(408, "the request body did not arrive in time") from None
+            except (msgspec.DecodeError, ValueError, RecursionError) as error:
+                raise HTTPException(400, f"invalid request: {error}") from None
+            result = await method(state.logs, token, argument)
+        return Response(msgspec.json.encode(result), media_type="application/json")
+
+    return Route(path, endpoint, methods=["POST"])
+
+
+ROUTES = [
+    Route(PATH, _read),
+    _call(APPEND_PATH, Chunk, ClusterLogs.append),
+    _call(READ_PATH, Position, ClusterLogs.read),
+    _call(MEMBER_PATH + "put", Chunk, ClusterLogs.put),
+    _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
+    _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
+]

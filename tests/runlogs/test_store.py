@@ -1,0 +1,99 @@
+"""One member's files, and their limits."""
+
+import os
+import shutil
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from tocsin import InvalidArgument, NotAllowed, Unavailable
+from tocsin_node.runlogs import store as module
+from tocsin_node.runlogs.cluster import ranked
+from tocsin_node.runlogs.store import BLOCK_BYTES, Limits, Store
+
+A, B, C = "a" * 64, "b" * 64, "c" * 64
+MIB = 1024**2
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Store(tmp_path / "logs", 256 * MIB)
+
+
+def add(store, offset, data, key=A, last=False):
+    store.append(key, "worker", offset, data, last=last)
+
+
+def test_stored_bytes_never_change(store):
+    add(store, 0, b"abc")
+    add(store, 0, b"XXXdef")
+    add(store, 10, b"end", last=True)
+    add(store, 13, b"more")
+    assert [store.read(A, offset) for offset in (0, 6, 11)] == [b"abcdef", b"", b"nd"]
+    assert store.holding(A).final_size == 13
+    with pytest.raises(NotAllowed):
+        store.append(A, "other", 13, b"x", last=False)
+
+
+def test_an_attempt_keeps_64_mib_of_head_and_tail(store):
+    for number in range(70):
+        add(store, number * MIB, bytes([number]) * MIB)
+    kept = [*range(32), *range(38, 70)]
+    assert store.holding(A).segments == [(n * MIB, (n + 1) * MIB) for n in kept]
+    assert [store.read(A, n * MIB)[0] for n in kept] == kept
+
+
+@pytest.mark.parametrize("limits", [Limits(total_bytes=4 * BLOCK_BYTES), Limits(logs=2)])
+def test_a_full_node_deletes_its_oldest_log_even_after_a_restart(tmp_path, store, limits):
+    add(store, 0, b"a", A)
+    add(store, 0, b"b", B)
+    age(tmp_path, B, 1)
+    add(Store(tmp_path / "logs", 0, limits), 0, b"c", C)
+    assert [store.read(key, 0) for key in (A, B, C)] == [b"a", b"", b"c"]
+
+
+def test_a_node_keeps_10_gib(tmp_path, store):
+    (tmp_path / "logs" / A).mkdir(parents=True)
+    with (tmp_path / "logs" / A / "0").open("wb") as sparse:
+        sparse.truncate(10 * 1024 * MIB - 3 * BLOCK_BYTES)
+    add(store, 0, b"b", B)
+    assert store.holding(A).segments
+    add(store, 0, b"c", C)
+    assert not store.holding(A).segments
+
+
+def test_logs_expire_after_30_days(tmp_path, store):
+    for key, days in ((A, 30.1), (B, 29.9)):
+        add(store, 0, b"x", key)
+        age(tmp_path, key, days)
+    store.expire()
+    assert os.listdir(tmp_path / "logs") == [B]
+
+
+def test_writes_stop_1_gib_above_the_raft_margin(store, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1280 * MIB + 3))
+    add(store, 0, b"abc")
+    with pytest.raises(Unavailable, match="disk_min_free"):
+        add(store, 3, b"defg")
+    assert store.read(A, 0) == b"abc"
+
+
+def test_gaps_cannot_create_unlimited_files(store, monkeypatch):
+    monkeypatch.setattr(module, "SEGMENTS_MAX", 2)
+    add(store, 0, b"x")
+    add(store, 2, b"x")
+    with pytest.raises(InvalidArgument):
+        add(store, 4, b"x")
+
+
+def test_placement_is_even_and_stable_when_a_member_joins():
+    keys = [str(number) for number in range(900)]
+    for key in keys:
+        assert [member for member in ranked(key, "dcba") if member != "d"] == ranked(key, "abc")
+    assert all(550 < sum(m in ranked(key, "abc")[:2] for key in keys) < 650 for m in "abc")
+
+
+def age(folder, key, days):
+    for file in (folder / "logs" / key).iterdir():
+        os.utime(file, (time.time() - days * 86_400,) * 2)

@@ -1,0 +1,103 @@
+"""The HTTP API and its OpenAPI document."""
+
+import contextlib
+import json
+import os
+import shutil
+
+import pytest
+
+from tests.docs.pages import block
+from tests.support.api import until
+from tests.support.web_cluster import events_of, web_cluster, working
+from tocsin.workers.shell import create_shell_worker
+from tocsin_node.service.methods import METHODS
+
+CREATE, WATCH = "/v1/JobService/CreateJob", "/v1/RunService/WatchRuns"
+
+
+@pytest.fixture
+async def site(tmp_path):
+    async with web_cluster(tmp_path, secured=True) as site:
+        yield site
+
+
+@pytest.mark.skipif(
+    os.environ.get("CI") != "true" and not all(map(shutil.which, ("curl", "jq"))),
+    reason="needs curl and jq",
+)
+async def test_the_http_api_page(site):
+    parts = ("api()", "CreateJob", "GetRun", "WatchRuns")
+    script = "\n".join(block("reference/http-api.md", part) for part in parts)
+    async with working(create_shell_worker(credentials=site.cluster.admin_file)):
+        url = site.config.node("n1").web_url
+        code, output, errors = await site.shell(script, URL=url, TOKEN=site.token)
+    assert code == 0, errors
+    *lines, event = output.decode().splitlines()
+    assert lines == ["default/hello", "RUN_STATE_SUCCEEDED", "hi"]
+    assert json.loads(event.removeprefix("data: "))["runs"][0]["state"] == "RUN_STATE_SUCCEEDED"
+
+
+async def test_every_method_is_documented_and_needs_a_token(site):
+    document = json.loads((await site.http("/openapi.json", token="")).content)
+    paths = {f"/v1/{method.name}" for method in METHODS.values()}
+    left_out = {path.split("/")[-1] for path in paths - document["paths"].keys()}
+    assert left_out == {"Session", "StreamTriggers", "StreamSnapshot"}
+    for path in paths & document["paths"].keys():
+        assert (await site.http(path, {}, token="")).status == 401, path
+    assert document["paths"][CREATE]["post"]["description"]
+    job = document["components"]["schemas"]["Job"]["properties"]
+    assert (job["schedules"]["type"], job["labels"]["type"]) == ("array", "object")
+    assert all(job[name]["description"] for name in ("name", "schedules"))
+
+
+async def test_roles_and_request_ids_apply(site):
+    body = {"job": {"name": "red/a", "handler": "h", "queue": "red"}}
+    red, blue = await site.teams.user("editor:red"), await site.teams.user("editor:blue")
+    assert (await site.http(CREATE, body, token=blue.secret)).status == 403
+    created = await site.http(CREATE, body, token=red.secret)
+    repeat = body | {"requestId": dict(created.headers)[b"tocsin-request-id"].decode()}
+    assert (await site.http(CREATE, repeat, token=red.secret)).content == created.content
+    assert (await site.http(CREATE, body, token=red.secret)).status == 409
+    listed = await site.http("/v1/JobService/ListJobs", {}, token=blue.secret)
+    assert json.loads(listed.content)["jobs"] == []
+
+
+async def test_bad_input_is_named_and_stores_nothing(site):
+    job = {"name": "a", "handler": "h"}
+    for body, word in (
+        (b"{", "JSON"),
+        (b"[" * 100_000, "JSON"),
+        ({"job": job | {"payload": '{"command": "x"}'}}, "base64"),
+        ({"job": job | {"payload": {"command": "x"}}}, "job.payload"),
+        ({"job": job | {"retryPolicy": ""}}, "job.retryPolicy"),
+        ({"job": job | {"retryPolicy": []}}, "job.retryPolicy"),
+        ({"job": job | {"shedules": []}}, "shedules"),
+        ({"job": job | {"schedules": [{"every": "5m"}]}}, "Duration"),
+        ({"job": job | {"schedules": [{"cron": "x"}]}}, "BAD_CRON"),
+    ):
+        response = await site.http(CREATE, body)
+        assert (response.status, word in response.content.decode()) == (400, True), word
+    for headers, status in (({"Content-Type": "text/plain"}, 415), ({"Origin": "null"}, 403)):
+        assert (await site.http(CREATE, {"job": job}, headers=headers)).status == status
+    assert (await site.http("/v1/JobService/Create", {})).status == 404
+    assert (await site.http(WATCH, {"filter": "nonsense"})).status == 400
+    assert [job async for job in site.client.list_jobs()] == []
+
+
+async def test_a_watch_resumes_and_ends_with_its_connection(site):
+    await site.teams.root.create("red/job")
+    headers = {}
+    for _ in range(2):
+        run = await site.teams.root.trigger("red/job")
+        names = []
+        async with (
+            site.open(WATCH, {}, headers=headers) as response,
+            contextlib.aclosing(events_of(response)) as events,
+        ):
+            async for _, headers["Last-Event-ID"], data in events:
+                names += [each["name"] for each in data["runs"]]
+                if data["caughtUp"]:
+                    break
+        assert names == [run]
+    await until(lambda: not site.teams.server._services.runs._watches)

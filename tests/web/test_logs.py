@@ -1,0 +1,154 @@
+"""The log endpoints: placement, merging and access, with the test acting as the worker."""
+
+import asyncio
+import base64
+import contextlib
+import functools
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from tests.support.api import free_address
+from tests.support.web_cluster import events_of, web_cluster
+from tocsin import AsyncClient, NotAllowed, Unavailable
+from tocsin._transport.web import WebClient
+from tocsin_node.runlogs import cluster
+from tocsin_node.web.serving import serving
+from tocsin_node.web.settings import Settings
+
+RUN = "red/job/manual-1"
+LOG = f"/v1/logs?run={RUN}"
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    """Three secured nodes, and a running attempt of the red team."""
+    monkeypatch.setattr(cluster, "UPLOAD_WAIT_S", 0.2)
+    async with web_cluster(tmp_path, 3, secured=True) as site:
+        await site.teams.root.create("red/job", lease_duration={"seconds": 300})
+        await site.teams.root.trigger("red/job", request_id="1")
+        site.worker = await site.teams.user("worker:red")
+        site.session = await site.worker.work("red")
+        site.lease = await site.session.lease()
+        await site.session.send(heartbeat={"seq": 1, "items": [{"lease": site.lease}]})
+        yield site
+
+
+def chunk(lease, offset, data, last=False):
+    position = {"run": RUN, "fencing_token": lease.fencing_token, "offset": offset}
+    return position | {"data": base64.b64encode(data).decode(), "last": last}
+
+
+async def append(site, *arguments, node="n1", lease=None, **options):
+    body = chunk(lease or site.lease, *arguments, **options)
+    response = await site.http("/v1/logs/append", body, token=site.worker.secret, node=node)
+    assert (response.status, response.content) == (200, b"2")
+
+
+async def events(site, query="", **options):
+    async with site.open(f"{LOG}&format=events{query}", **options) as response:
+        return [event async for event in events_of(response)]
+
+
+async def test_readers_merge_the_members_and_mark_what_none_has(site):
+    await append(site, 0, b"one ")
+    first, second = (node for node in site.servers if site.logs_on(node))
+    await site.stop_web(first)
+    await append(site, 4, b"two", last=True, node=second)
+    await site.start_web(first)
+    await site.stop_web(second)
+    assert await site.read(RUN) == b"one two"
+    shutil.rmtree(site.logs_on(first)[0])
+    assert await site.read(RUN) == b"\n[... 4 bytes missing ...]\ntwo"
+
+
+async def test_events_keep_characters_whole_and_resume(site):
+    await append(site, 0, b"\n\nevent: end\n\xc3")
+    async with site.open(f"{LOG}&format=events&follow=1") as response:
+        live = events_of(response)
+        assert (await anext(live))[1:] == (
+            "13",
+            {"offset": 0, "size": 13, "text": "\n\nevent: end\n"},
+        )
+        await append(site, 14, b"\xa9")
+        await append(site, 20, b"<b>", last=True)
+        rest = [event async for event in live]
+    assert rest == [
+        ("output", "15", {"offset": 13, "size": 2, "text": "é"}),
+        ("gap", "20", {"offset": 15, "size": 5}),
+        ("output", "23", {"offset": 20, "size": 3, "text": "<b>"}),
+        ("end", None, {"excerpt": False, "cutOff": False}),
+    ]
+    assert await events(site, "&tail=1", headers={"Last-Event-ID": "13"}) == rest
+    download = await site.http(f"{LOG}&tail=3&download=1")
+    headers = dict(download.headers)
+    assert (download.content, headers[b"content-type"]) == (b"<b>", b"text/plain; charset=utf-8")
+    assert headers[b"content-disposition"] == b'attachment; filename="red_job_manual-1.1.log"'
+
+
+async def test_a_stale_attempt_cannot_overwrite_its_successor(site):
+    await site.session.report(items=[{"lease": site.lease, "error": {"message": "boom"}}])
+    assert [(c.data, c.excerpt) async for c in site.client.read_log(RUN)] == [(b"boom", True)]
+    await site.client.retry_runs([RUN])
+    successor = await site.session.lease()
+    await site.session.send(heartbeat={"seq": 2, "items": [{"lease": successor}]})
+    await append(site, 0, b"new", lease=successor)
+    await append(site, 0, b"old and longer")
+    assert await site.read(RUN) == b"new"
+    stale = await site.http(f"{LOG}&fencing_token={site.lease.fencing_token}")
+    assert stale.content == b"old and longer\n[... the end of the log is missing ...]\n"
+
+
+async def test_only_the_teams_operators_read_and_only_the_attempts_worker_writes(site):
+    await append(site, 0, b"private")
+    body = chunk(site.lease, 7, b"!")
+    reads = {LOG: None} | {f"/v1/logs/{p}": body for p in ("read", "member/holding", "member/get")}
+    writes = {f"/v1/logs/{path}": body for path in ("append", "member/put")}
+    for role in ("editor:blue", "viewer:red", "worker:red", "worker:blue", "operator:red"):
+        user = await site.teams.user(role, "operator:green")
+        for node in site.servers:
+            for path, sent in (reads | writes).items():
+                response = await site.http(path, sent, token=user.secret, node=node)
+                allowed = role == "operator:red" and path in reads
+                assert response.status == (200 if allowed else 403), (role, node, path)
+    for path, sent in (reads | writes).items():
+        assert (await site.http(path, sent, token="")).status == 401
+    assert (await site.http("/v1/logs?run=blue/none/manual-1", token=user.secret)).status == 403
+    async with AsyncClient(
+        credentials=site.credential_file(await site.teams.user("viewer:red"))
+    ) as c:
+        with pytest.raises(NotAllowed, match="operator"):
+            await anext(c.read_log(RUN))
+    assert await site.read(RUN) == b"private"
+
+
+async def test_revoking_a_token_ends_its_follow(site):
+    user = await site.teams.user("operator:red")
+    async with site.open(f"{LOG}&format=events&follow=1", token=user.secret) as response:
+        await site.client.revoke_token(user.token_id)
+        ((name, _, error),) = [event async for event in events_of(response)]
+    assert (name, error["reason"]) == ("failure", "UNAUTHENTICATED")
+
+
+async def test_bad_requests_store_nothing(site):
+    good = chunk(site.lease, 0, b"x")
+    for change in ({"offset": -1}, {"data": "?"}, {"run": "../../x"}, {"fencing_token": 2**63}):
+        response = await site.http("/v1/logs/append", good | change, token=site.worker.secret)
+        assert response.status == 400, change
+    for query, status in {"&offset=x": 400, "&folow=1": 400, "&attempt=9": 404, "2": 404}.items():
+        assert (await site.http(LOG + query)).status == status, query
+    assert not any(map(site.logs_on, site.servers))
+
+
+async def test_a_web_process_without_a_node_relays_logs_over_verified_tls(site):
+    own = Settings.of_node(site.config, "n1")
+    settings = replace(own, listen=free_address(), tls=True, config=None, node_id="")
+    call = f"https://{settings.listen}", "/v1/logs/append", chunk(site.lease, 0, b"relayed")
+    async with serving(settings):
+        with contextlib.closing(WebClient(10)) as web:
+            post = functools.partial(asyncio.to_thread, web.post, *call, token=site.worker.secret)
+            with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+                await post(ca="")
+            assert await post(ca=own.ca().decode()) == 2
+    assert await site.read(RUN) == b"relayed"
