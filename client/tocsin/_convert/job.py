@@ -45,6 +45,7 @@ from tocsin.types import (
     OverlapPolicy,
     Preview,
     RetryPolicy,
+    RunState,
 )
 from tocsin.v1 import job_pb2, run_pb2
 
@@ -56,7 +57,7 @@ _COMMON = (
     *("queue", "handler", "after", "content_type", "overlap_policy", "misfire_policy"),
     *("catchup_limit", "max_runs", "max_concurrent_runs", "concurrency_key"),
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
-    *("misfire_grace", "jitter", "must_succeed_within", "start_deadline"),
+    *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -199,6 +200,13 @@ def from_job(message: job_pb2.Job) -> Job:
         exclusions=tuple(message.exclusions),
         on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),
         exclusion_note=message.exclusion_note,
+        description=message.description,
+        last_run=message.last_run,
+        last_run_state=from_enum(run_pb2.RunState, message.last_run_state, RunState)
+        if message.last_run
+        else None,
+        last_run_time=optional_time(message, "last_run_time"),
+        payload_hidden=message.payload_hidden,
     )
 
 
@@ -369,6 +377,7 @@ def from_audit(message: job_pb2.JobAudit) -> JobAudit:
         through_time=from_timestamp(message.through_time),
         occurrence_count=message.occurrence_count,
         fault_count=message.fault_count,
+        not_cross_checked=tuple(message.not_cross_checked),
         faults=tuple(
             AuditFault(
                 kind=from_enum(job_pb2.AuditFaultKind, fault.kind, AuditFaultKind),

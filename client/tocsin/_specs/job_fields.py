@@ -205,6 +205,7 @@ EXCLUSION_FIELDS = (
 
 # Each is stored in one attribute. Export writes them in this order.
 ATTRIBUTE_FIELDS = (
+    Field("description", Text("TEXT"), "What the job is for.", attribute="description"),
     Field(
         "after",
         AFTER,

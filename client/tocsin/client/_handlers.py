@@ -56,6 +56,7 @@ class JobFields(TypedDict, total=False):
     exclusions: Sequence[str]
     on_excluded: OnExcluded
     notify: Notify | None
+    description: str
     etag: int
 
 

@@ -236,6 +236,8 @@ class _AuditFaultKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AuditF
     """A range that counts other than what it holds."""
     AUDIT_FAULT_KIND_EXCLUSION: _AuditFaultKind.ValueType  # 6
     """Said to be excluded, or not, other than the calendars say."""
+    AUDIT_FAULT_KIND_MATCHER: _AuditFaultKind.ValueType  # 7
+    """The cron matcher and croniter disagree about a local time."""
 
 class AuditFaultKind(_AuditFaultKind, metaclass=_AuditFaultKindEnumTypeWrapper): ...
 
@@ -252,6 +254,8 @@ AUDIT_FAULT_KIND_COUNT: AuditFaultKind.ValueType  # 5
 """A range that counts other than what it holds."""
 AUDIT_FAULT_KIND_EXCLUSION: AuditFaultKind.ValueType  # 6
 """Said to be excluded, or not, other than the calendars say."""
+AUDIT_FAULT_KIND_MATCHER: AuditFaultKind.ValueType  # 7
+"""The cron matcher and croniter disagree about a local time."""
 Global___AuditFaultKind: _TypeAlias = AuditFaultKind  # noqa: Y015
 
 @_typing.final
@@ -322,6 +326,11 @@ class Job(_message.Message):
     NOTIFY_FIELD_NUMBER: _builtins.int
     DROPPED_EVENT_COUNT_FIELD_NUMBER: _builtins.int
     LAST_DROPPED_EVENT_TIME_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    LAST_RUN_FIELD_NUMBER: _builtins.int
+    LAST_RUN_STATE_FIELD_NUMBER: _builtins.int
+    LAST_RUN_TIME_FIELD_NUMBER: _builtins.int
+    PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}`, each part `[a-z0-9][a-z0-9._-]{0,62}`; namespace `default` may be left out."""
     uid: _builtins.int
@@ -384,6 +393,14 @@ class Job(_message.Message):
     """
     dropped_event_count: _builtins.int
     """Events that it was not told of, as 1,000 of its runs had not ended. Out."""
+    description: _builtins.str
+    """What the job is for; at most 1,024 characters. Default: empty."""
+    last_run: _builtins.str
+    """Name of the retained run that finished last; empty if there is none. Out."""
+    last_run_state: _run_pb2.RunState.ValueType
+    """SUCCEEDED, FAILED or CANCELLED; unspecified without a `last_run`. Out."""
+    payload_hidden: _builtins.bool
+    """`payload` was removed because the caller is only a viewer. Out."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """0..16; none: runs only when triggered. Times where several meet are one occurrence."""
@@ -474,6 +491,10 @@ class Job(_message.Message):
     def last_dropped_event_time(self) -> _timestamp_pb2.Timestamp:
         """The last of them. Out."""
 
+    @_builtins.property
+    def last_run_time(self) -> _timestamp_pb2.Timestamp:
+        """When `last_run` finished. Out."""
+
     def __init__(
         self,
         *,
@@ -521,10 +542,15 @@ class Job(_message.Message):
         notify: Global___Notify | None = ...,
         dropped_event_count: _builtins.int = ...,
         last_dropped_event_time: _timestamp_pb2.Timestamp | None = ...,
+        description: _builtins.str = ...,
+        last_run: _builtins.str = ...,
+        last_run_state: _run_pb2.RunState.ValueType = ...,
+        last_run_time: _timestamp_pb2.Timestamp | None = ...,
+        payload_hidden: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -637,7 +663,9 @@ class Schedule(_message.Message):
     START_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
     cron: _builtins.str
-    """5 fields (minute hour day month weekday), or 6 with seconds first; at most 256 characters."""
+    """5 fields (minute hour day month weekday), or 6 with seconds first; at most 256 characters.
+    `@every 2w from 2027-03-01T09:00` repeats a local time every N days (d) or weeks (w).
+    """
     time_zone: _builtins.str
     """IANA key for `cron`; default UTC, never the server's own zone."""
     dst_gap: Global___DstGap.ValueType
@@ -1492,6 +1520,7 @@ class JobAudit(_message.Message):
     OCCURRENCE_COUNT_FIELD_NUMBER: _builtins.int
     FAULT_COUNT_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
+    NOT_CROSS_CHECKED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Of the job."""
     occurrence_count: _builtins.int
@@ -1510,6 +1539,10 @@ class JobAudit(_message.Message):
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___AuditFault]:
         """Oldest first."""
 
+    @_builtins.property
+    def not_cross_checked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Cron expressions that were not fully compared with croniter, each with the reason."""
+
     def __init__(
         self,
         *,
@@ -1519,10 +1552,11 @@ class JobAudit(_message.Message):
         occurrence_count: _builtins.int = ...,
         fault_count: _builtins.int = ...,
         faults: _abc.Iterable[Global___AuditFault] | None = ...,
+        not_cross_checked: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "through_time", b"through_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "name", b"name", "occurrence_count", b"occurrence_count", "through_time", b"through_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "name", b"name", "not_cross_checked", b"not_cross_checked", "occurrence_count", b"occurrence_count", "through_time", b"through_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

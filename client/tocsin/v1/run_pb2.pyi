@@ -790,6 +790,7 @@ class RetryRunsRequest(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     FILTER_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    CURRENT_DEFINITION_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """See CancelRunsRequest."""
     parent: _builtins.str
@@ -800,6 +801,10 @@ class RetryRunsRequest(_message.Message):
     """
     validate_only: _builtins.bool
     """Change nothing, and say how many runs match."""
+    current_definition: _builtins.bool
+    """Run the job's current definition, and discard checkpoints saved under an older one. Default: the
+    definition that each run was created with.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1..1000 run names; or none, and a filter."""
@@ -812,10 +817,11 @@ class RetryRunsRequest(_message.Message):
         parent: _builtins.str = ...,
         filter: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
+        current_definition: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "filter", b"filter", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -52,6 +52,7 @@ SCHEDULES_MAX = 16
 AFTER_MAX = 16
 NOTIFY_JOBS_MAX = 100
 EXCLUSIONS_MAX = 8  # calendars of one job
+DESCRIPTION_CHARS_MAX = 1_024
 LABELS_MAX = 32
 LABEL_CHARS_MAX = 63
 ERROR_KINDS_MAX = 32
@@ -205,6 +206,7 @@ def job_spec(
         concurrency_key=_concurrency_key(job.concurrency_key, f"{field}.concurrency_key", faults),
         max_concurrent_per_key=_per_key(job, f"{field}.max_concurrent_per_key", faults),
         notify=_notify(job, field, faults),
+        description=_description(job.description, f"{field}.description", faults),
     )
 
 
@@ -425,6 +427,12 @@ def _retry(job: job_pb2.Job, config: Config, field: str, faults: Violations) -> 
         max_backoff_ms=max_ms,
         non_retryable_errors=kinds,
     )
+
+
+def _description(text: str, field: str, faults: Violations) -> str:
+    if len(text) > DESCRIPTION_CHARS_MAX:
+        faults.add(field, f"got {len(text)} characters, allowed: at most {DESCRIPTION_CHARS_MAX}")
+    return text
 
 
 def _priority(job: job_pb2.Job, field: str, faults: Violations) -> int:

@@ -280,6 +280,7 @@ class JobSpec(Record, frozen=True):
     on_excluded: OnExcluded = OnExcluded.SKIP
     calendars: tuple[int, ...] = ()  # the version of each of them that it was planned under
     notify: Notify | None = None  # it is a subscription; see notices.py
+    description: Annotated[str, Since(5)] = ""
 
 
 class AlertState(Record, frozen=True):

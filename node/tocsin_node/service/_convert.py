@@ -136,6 +136,9 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
     proto.occurrence_run_count = stored.run_count
+    if (last := _last_finished(state, stored.name)) is not None:
+        proto.last_run, proto.last_run_state = last.name, RUN_STATE[last.state]
+        put_time(proto.last_run_time, last.end_time_ms)
     proto.dead_letter_count = len(state.failed.get(stored.name, ()))
     if (dropped := state.dropped_events.get(stored.name)) is not None:
         proto.dropped_event_count = dropped.count
@@ -144,6 +147,14 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         state.pending.get(stored.name, ())
     )
     return proto
+
+
+def _last_finished(state: State, name: str) -> Run | None:
+    own = state.run_indexes.get(name)
+    if own is None:
+        return None
+    newest = [state.runs[next(reversed(names))] for names in (own.failed, own.done) if names]
+    return max(newest, key=lambda run: run.end_index, default=None)
 
 
 def _plan_alert(proto: job_pb2.Job, failure: PlanFailure) -> None:
@@ -179,6 +190,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         misfire_policy=MISFIRE[spec.misfire],
         catchup_limit=spec.catchup_limit,
         labels=dict(spec.labels),
+        description=spec.description,
         max_runs=spec.max_runs,
         max_concurrent_runs=spec.max_concurrent_runs,
         concurrency_key=spec.concurrency_key,

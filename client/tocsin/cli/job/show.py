@@ -82,6 +82,8 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         [
             Column("JOB", lambda job: job.name),
             Column("SCHEDULE", lambda job: shown_schedules(job.schedules)),
+            Column("RESULT", lambda job: job.last_run_state or "-"),
+            Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
             Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
             Column("HANDLER", lambda job: job.handler),
@@ -90,6 +92,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
             Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
             Column("LABELS", _shown_labels, wide=True),
             Column("UPDATED", lambda job: shown_instant(job.update_time), wide=True),
+            Column("DESCRIPTION", lambda job: job.description.strip() or "-", wide=True),
         ],
         to_json=as_json,
         name=lambda job: job.name,
@@ -125,9 +128,11 @@ def _print_job(job: Job) -> None:
     _output.fields(
         [
             ("job", job.name),
+            ("description", job.description.splitlines()),
             *[("schedule", shown_schedule(schedule)) for schedule in job.schedules],
             *[("after", shown_after(after)) for after in job.after],
             *_notify_fields(job),
+            ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
@@ -221,7 +226,7 @@ def _shown_retry(retry: RetryPolicy) -> str:
 
 def _shown_payload(job: Job) -> str:
     if not job.payload:
-        return "-"
+        return "hidden from viewers" if job.payload_hidden else "-"
     if job.handler == SHELL_HANDLER:
         try:
             return f"command: {ShellPayload.from_json_bytes(job.payload).command}"

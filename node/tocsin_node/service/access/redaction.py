@@ -18,6 +18,7 @@ def redact(response: Message, caller: Caller) -> None:
 def _walk(message: object, caller: Caller) -> None:
     if isinstance(message, job_pb2.Job):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
+            message.payload_hidden = bool(message.payload)
             message.ClearField("payload")
     elif isinstance(message, run_pb2.Run):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):

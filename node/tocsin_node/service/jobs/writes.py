@@ -115,6 +115,7 @@ class JobWrites(ServiceBase):
                 return Known(self._updated(job, created=False, changed=False))
             self._validate(name, spec, job.spec)
             if request.validate_only:
+                _refuse_new_past_times(job.spec, spec, self._replica.clock.now_ms())
                 proposed = _convert.definition(name, spec)
                 return Known(job_pb2.UpdateJobResponse(job=proposed, changed=True))
             return self._update(key, job, spec)
