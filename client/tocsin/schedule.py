@@ -56,6 +56,25 @@ class Cron:
         object.__setattr__(self, "dst_fold", DstFold(self.dst_fold))
         _freeze_bounds(self)
 
+    @classmethod
+    def every(cls, interval: timedelta | str, start: datetime, time_zone: str = "UTC") -> Cron:
+        """Every N days or weeks at the same local time, also across DST changes.
+
+        Args:
+            interval: whole days or weeks, such as "2w".
+            start: the first occurrence. A naive datetime is a local time in `time_zone`.
+        """
+        days, rest = divmod(duration(interval), timedelta(days=1))
+        if rest or days < 1:
+            raise ValueError("a local interval must be whole days or weeks, such as 3d or 2w")
+        if start.tzinfo is not None:
+            from zoneinfo import ZoneInfo  # noqa: PLC0415 - rarely needed
+
+            start = start.astimezone(ZoneInfo(time_zone)).replace(tzinfo=None)
+        length = f"{days}d" if days % 7 else f"{days // 7}w"
+        first = start.isoformat(timespec="seconds" if start.second else "minutes")
+        return cls(f"@every {length} from {first}", time_zone)
+
 
 @dataclass(frozen=True, init=False)
 class Every:

@@ -324,6 +324,11 @@ class Replica:
             raise Refused(result)
         return result
 
+    def require_schema(self, schema: int) -> None:
+        """Raises Refused unless the cluster uses this command schema or a later one."""
+        if schema > self.state.schema:
+            raise Refused(self._not_understood(schema))
+
     def _not_understood(self, schema: int) -> Rejected:
         """Why commands of a schema that the cluster does not use yet are refused."""
         peers = self.engine.peer_status()
@@ -360,8 +365,7 @@ class Replica:
         """
         needed = schema_needed if self.state.schema < SCHEMA else attrgetter("schema")
         newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)
-        if newest > self.state.schema:
-            raise Refused(self._not_understood(newest))
+        self.require_schema(newest)
         if fanout.is_heavy(self.state, batch):
             return await self._propose_in_parts(batch, timeout, reserved)
         return await self._propose(batch, timeout, reserved)

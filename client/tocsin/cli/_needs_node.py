@@ -9,6 +9,7 @@ import click
 # The server's own code is in every installation; what it stands on comes with the extra.
 _MODULES = (
     "tocsin_node",
+    "croniter",
     "cryptography",
     "grpc_health",
     "jinja2",
@@ -21,13 +22,18 @@ _MODULES = (
 )
 
 
+def has_node() -> bool:
+    """Whether the `node` extra is installed."""
+    return all(importlib.util.find_spec(module) is not None for module in _MODULES)
+
+
 def need_node(command: str) -> None:
     """Refuses to go on where the server is not installed.
 
     Raises:
         click.ClickException: a module of the `node` extra is missing; says what to install.
     """
-    if any(importlib.util.find_spec(module) is None for module in _MODULES):
+    if not has_node():
         raise click.ClickException(
             f"{command} needs the server, which is not installed: pip install 'tocsin[node]'"
         )

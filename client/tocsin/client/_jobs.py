@@ -17,7 +17,7 @@ from tocsin.client._handlers import JobFields, job_of
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
-from tocsin.errors import InvalidArgument
+from tocsin.errors import Conflict, InvalidArgument
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import (
     Applied,
@@ -32,6 +32,7 @@ from tocsin.types import (
 )
 from tocsin.v1 import job_pb2
 
+UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # of one ApplyJobs call,
 BATCH_BYTES = 1024 * 1024  # and about so many bytes,
 BATCHES_MAX = 4  # and so many calls at a time
@@ -97,6 +98,59 @@ class JobCalls(RunCalls):
         )
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
         return _convert.from_update(response)
+
+    async def update_job(
+        self,
+        name: str,
+        *,
+        handler: str | None = None,
+        schedule: Schedule | Sequence[Schedule] | None = None,
+        cron: str | None = None,
+        args: Mapping[str, Any] | None = None,
+        validate_only: bool = False,
+        **fields: Unpack[JobFields],
+    ) -> Applied:
+        """Replaces only the given attributes of a job. The result lists the `differences`.
+
+        Concurrent changes to other attributes are kept.
+
+        Args:
+            schedule: replaces all schedules.
+            cron: replaces the expression of the job's one cron schedule, and keeps its zone.
+
+        Raises:
+            NotFound: there is no such job.
+            Conflict: `etag` is given and the job has changed since.
+            ValueError: `cron` is given, and the job has no cron schedule or several.
+        """
+        if unknown := fields.keys() - JobFields.__annotations__.keys():
+            raise TypeError(f"update_job cannot set {', '.join(sorted(unknown))}")
+        if cron is not None and schedule is not None:
+            raise TypeError("cron and schedule are mutually exclusive")
+        given = job_of(name, handler or "", schedule or (), args, fields)
+        others = {"handler": handler, "schedules": schedule, "payload": args}
+        keys = [*fields, *(key for key, value in others.items() if value is not None)]
+        changes = {key: getattr(given, key) for key in keys if key != "etag"}
+        for key, dependent in (
+            ("exclusions", "on_excluded"),
+            ("concurrency_key", "max_concurrent_per_key"),
+        ):
+            if key in changes and not changes[key]:
+                changes[dependent] = getattr(given, dependent)
+        for tries_left in reversed(range(UPDATE_TRIES)):
+            old = await self.get_job(name)
+            if cron is not None:
+                changes["schedules"] = _with_expression(old, cron)
+            wanted = dataclasses.replace(old, etag=given.etag or old.etag, **changes)
+            try:
+                applied = await self.apply_job(wanted, validate_only=validate_only)
+                break
+            except Conflict as error:
+                if error.reason != "ETAG_MISMATCH" or given.etag or not tries_left:
+                    raise
+        pairs = {key: (getattr(old, key), getattr(applied.job, key)) for key in changes}
+        differences = {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
+        return dataclasses.replace(applied, differences=differences)
 
     async def apply_jobs(
         self, jobs: Iterable[Job], *, request_id: str | None = None
@@ -418,6 +472,16 @@ class JobCalls(RunCalls):
         return _convert.from_backfill(response.backfill) if response.HasField("backfill") else None
 
 
+def _with_expression(job: Job, expr: str) -> tuple[Schedule, ...]:
+    count = sum(isinstance(each, Cron) for each in job.schedules)
+    if count != 1:
+        raise ValueError(f"job {job.name} has {count} cron schedules: pass schedule=...")
+    return tuple(
+        dataclasses.replace(each, expr=expr) if isinstance(each, Cron) else each
+        for each in job.schedules
+    )
+
+
 def _joined(before: JobAudit, part: JobAudit) -> JobAudit:
     """Two parts of one job's audit as one."""
     return dataclasses.replace(
@@ -426,6 +490,9 @@ def _joined(before: JobAudit, part: JobAudit) -> JobAudit:
         occurrence_count=before.occurrence_count + part.occurrence_count,
         fault_count=before.fault_count + part.fault_count,
         faults=(*before.faults, *part.faults),
+        not_cross_checked=tuple(
+            dict.fromkeys([*before.not_cross_checked, *part.not_cross_checked])
+        ),
     )
 
 

@@ -130,13 +130,24 @@ class RunCalls(ServiceCalls):
         return _convert.from_item_results(response.results)
 
     async def retry_runs(
-        self, names: Sequence[str], *, request_id: str | None = None
+        self,
+        names: Sequence[str],
+        *,
+        current_definition: bool = False,
+        request_id: str | None = None,
     ) -> list[ItemResult]:
         """Makes runs that failed or were cancelled wait again; one result for each, in order.
 
         All their attempts are before them, under the same idempotency key.
+
+        Args:
+            current_definition: run the job as it is defined now, not as when the run was created.
         """
-        request = run_pb2.RetryRunsRequest(names=names, request_id=request_id or new_request_id())
+        request = run_pb2.RetryRunsRequest(
+            names=names,
+            current_definition=current_definition,
+            request_id=request_id or new_request_id(),
+        )
         response = await self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout)
         return _convert.from_item_results(response.results)
 
@@ -175,6 +186,7 @@ class RunCalls(ServiceCalls):
         filter: str,
         parent: str = "",
         *,
+        current_definition: bool = False,
         validate_only: bool = False,
         progress: Progress | None = None,
         request_id: str | None = None,
@@ -185,6 +197,7 @@ class RunCalls(ServiceCalls):
         """
         request = run_pb2.RetryRunsRequest(
             filter=filter,
+            current_definition=current_definition,
             parent=parent,
             validate_only=validate_only,
             request_id=request_id or new_request_id(),

@@ -254,6 +254,7 @@ class RetryRuns(Command, frozen=True, tag=15):
 
     request: RequestKey
     names: tuple[str, ...]
+    current_definition: Annotated[bool, Since(5)] = False
 
 
 class SetGate(Command, frozen=True, tag=16):
@@ -298,6 +299,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     names: tuple[str, ...]
     reason: str
     last: bool
+    current_definition: Annotated[bool, Since(5)] = False
 
 
 class CancelDeleted(Command, frozen=True, tag=26):

@@ -41,6 +41,7 @@ class FaultKind(enum.StrEnum):
     VERSION = "VERSION"  # decided under another version than the one that governed it
     COUNT = "COUNT"  # a range that counts other than what it holds
     EXCLUSION = "EXCLUSION"  # said to be excluded, or not, other than the calendars say
+    MATCHER = "MATCHER"  # the cron matcher and croniter disagree; see cross_check.py
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,7 @@ class Audit:
     occurrence_count: int = 0
     fault_count: int = 0
     faults: list[Fault] = field(default_factory=list)  # the first `FAULTS_MAX`
+    not_cross_checked: list[str] = field(default_factory=list)
 
     def add(self, kind: FaultKind, from_ms: int, to_ms: int, count: int, message: str) -> None:
         self.fault_count += 1

@@ -6,6 +6,8 @@ messages. It refuses whatever another cron might read differently: reversed rang
 than the field, random or hashed values, a seventh field, dates that never happen. It knows nothing
 of time zones or of the clock; `wall` finds matching times and `fires` turns them into instants.
 
+`@every 2w from 2027-03-01T09:00` matches that local time on every 14th day from that date.
+
 Two mixes are refused because their readers disagree, and a job may have several schedules instead:
 an ordinal weekday (2#1, 5L) in one list with plain weekdays, and an ordinal weekday together with a
 restricted day of month.
@@ -13,13 +15,15 @@ restricted day of month.
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import date, datetime
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from tocsin_node.schedule.errors import BadSchedule
 
 EXPRESSION_CHARS_MAX: Final = 256
+CYCLE_DAYS_MAX: Final = 3_660
 
 # Ordinal of a weekday that means "the last one of the month".
 LAST_ORDINAL: Final = -1
@@ -77,6 +81,10 @@ class CronSpec:
             default rules for clock changes.
         canonical: the same days and times spelled with explicit lists, in five fields, or six with
             seconds first if the seconds are not just 0; croniter reads it the same way.
+            Meaningless if `extended`.
+        last_weekday: whether the last Monday to Friday of the month matches (LW).
+        before_last: 3 for L-3, the third day before the last one; else 0.
+        cycle: for @every, the first date and the number of days between matches.
     """
 
     expression: str
@@ -100,6 +108,14 @@ class CronSpec:
     month_mask: int
     weekday_mask: int
     first_second_of_day: int
+    last_weekday: bool = False
+    before_last: int = 0
+    cycle: tuple[date, int] | None = None
+
+    @property
+    def extended(self) -> bool:
+        """Whether it uses syntax that nodes before command schema 5 cannot evaluate."""
+        return bool(self.last_weekday or self.before_last or self.cycle)
 
 
 class _Field(NamedTuple):
@@ -121,7 +137,8 @@ _MINUTE: Final = _Field("minute", 0, 59, 59, (), f"{_SHAPES}; values 0-59, steps
 _HOUR: Final = _Field("hour", 0, 23, 23, (), f"{_SHAPES}; values 0-23, steps 1-24")
 _DAY: Final = _Field(
     "day_of_month", 1, 31, 31, (),
-    f"{_SHAPES}; values 1-31, steps 1-31; L (last day); ?; or 15W alone (weekday nearest the 15th)",
+    f"{_SHAPES}; values 1-31, steps 1-31; L (last day); ?; or alone: 15W (weekday nearest the "
+    "15th), LW (last weekday), L-3 (3 days before the last day)",
 )  # fmt: skip
 _MONTH: Final = _Field(
     "month", 1, 12, 12, _MONTHS, f"{_SHAPES}; values 1-12 or JAN-DEC, steps 1-12"
@@ -143,6 +160,8 @@ _ITEM: Final = re.compile(
     r"(?:(?P<star>\*)|(?P<low>[0-9]+|[A-Z]{3})(?:-(?P<high>[0-9]+|[A-Z]{3}))?)(?:/(?P<step>[0-9]+))?"
 )
 _NEAREST_WEEKDAY: Final = re.compile(r"([0-9]+)W")
+_BEFORE_LAST: Final = re.compile(r"L-([1-9]|[12][0-9]|30)")
+_CYCLE: Final = re.compile(r"@EVERY (\d+)([DW]) FROM (\d{4}-\d\d-\d\dT\d\d:\d\d(?::\d\d)?)")
 _ORDINAL: Final = re.compile(r"([0-9]+|[A-Z]{3})#([0-9]+)")
 _LAST_WEEKDAY: Final = re.compile(r"([0-9])L|L([0-9])")
 
@@ -161,6 +180,8 @@ def parse_cron(expr: str) -> CronSpec:
         BadSchedule: with reason BAD_CRON and the field that is wrong.
     """
     texts = _split(expr)
+    if texts[0] == "@EVERY":
+        return _cycle(expr, " ".join(texts))
     six_fields = len(texts) == 6
     second_text = texts[0] if six_fields else "0"
     minute_text, hour_text, day_text, month_text, weekday_text = texts[-5:]
@@ -169,6 +190,7 @@ def parse_cron(expr: str) -> CronSpec:
     minutes = _values(_MINUTE, minute_text)
     hours = _values(_HOUR, hour_text)
     days, last_day, nearest_weekday = _days(day_text)
+    before_last = int(day_text[2:]) if _BEFORE_LAST.fullmatch(day_text) else 0
     months = _values(_MONTH, month_text)
     weekdays, ordinals = _weekdays(weekday_text)
     days_restricted = day_text not in ("*", "?")
@@ -180,7 +202,7 @@ def parse_cron(expr: str) -> CronSpec:
             "implementations disagree on its meaning; use two schedules",
         )  # fmt: skip
     if days_restricted and not weekdays_restricted:
-        _check_possible(day_text, days, last_day, nearest_weekday, months)
+        _check_possible(day_text, days or (before_last + 1,), last_day, nearest_weekday, months)
 
     return CronSpec(
         expression=expr,
@@ -217,7 +239,30 @@ def parse_cron(expr: str) -> CronSpec:
         month_mask=_mask(months),
         weekday_mask=_mask(weekdays),
         first_second_of_day=hours[0] * 3600 + minutes[0] * 60 + seconds[0],
+        last_weekday=day_text == "LW",
+        before_last=before_last,
     )
+
+
+def _cycle(expr: str, text: str) -> CronSpec:
+    allowed = (
+        f"up to {CYCLE_DAYS_MAX} days (d) or as many in weeks (w), from a local time, as in "
+        "'@every 2w from 2027-03-01T09:00'; for a fixed interval use --every"
+    )
+    match = _CYCLE.fullmatch(text)
+    if match is None:
+        raise BadSchedule("BAD_CRON", "expression", expr, allowed, "cannot parse it")
+    days = int(match[1]) * (7 if match[2] == "W" else 1)
+    try:
+        start = datetime.fromisoformat(match[3])
+    except ValueError as error:
+        raise BadSchedule("BAD_CRON", "expression", expr, allowed, str(error)) from None
+    if not (1 <= days <= CYCLE_DAYS_MAX and 1970 <= start.year < 2200):
+        raise BadSchedule(
+            "BAD_CRON", "expression", expr, allowed, "the interval or the year is out of range"
+        )
+    daily = parse_cron(f"{start.second or ''} {start.minute} {start.hour} * * *")
+    return replace(daily, expression=expr, every_day=False, cycle=(start.date(), days))
 
 
 def _split(expr: str) -> list[str]:
@@ -239,9 +284,19 @@ def _split(expr: str) -> list[str]:
     if not text:
         raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, "it is empty")
     text = _ALIASES.get(text, text)
+    texts = _BLANKS.split(text)
+    if texts[0] == "@EVERY":
+        return texts
     if text[0] == "@":
         raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, "unknown alias")
-    texts = _BLANKS.split(text)
+    if len(texts) in (6, 7) and (
+        "?" in (texts[-2], texts[-4]) or re.match(r"[12]\d{3}\b", texts[-1])
+    ):
+        dialect = "quartz" if len(texts) == 7 else "eventbridge"
+        problem = (
+            f"it has {len(texts)} fields, but there is no year field; try --cron-dialect {dialect}"
+        )
+        raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, problem)
     if len(texts) not in (5, 6):
         count = "1 field" if len(texts) == 1 else f"{len(texts)} fields"
         raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, f"it has {count}")
@@ -267,7 +322,8 @@ def _item(field: _Field, text: str, item: str) -> range:
     """The values of one item of a list: a value, a range, or either with a step."""
     match = _ITEM.fullmatch(item)
     if match is None:
-        raise _bad(field, text, f"cannot parse {item!r}")
+        hint = "; use --jitter to spread jobs" if re.match(r"[HR]\b|\d*~", item) else ""
+        raise _bad(field, text, f"cannot parse {item!r}{hint}")
     step = 1 if match["step"] is None else int(match["step"])
     size = field.top - field.low + 1
     if not 1 <= step <= size:
@@ -305,6 +361,8 @@ def _days(text: str) -> tuple[tuple[int, ...], bool, int | None]:
     """Days of the month, whether L is among them, and the day of a lone W."""
     if text in ("*", "?"):
         return tuple(_DAY.every), False, None
+    if text == "LW" or _BEFORE_LAST.fullmatch(text):
+        return (), False, None
     nearest = _NEAREST_WEEKDAY.fullmatch(text)
     if nearest is not None:
         return (), False, _number(_DAY, text, nearest[1])

@@ -37,6 +37,12 @@ def wall_at_or_after(spec: CronSpec, wall_s: int) -> int | None:
     day, second_of_day = divmod(wall_s, DAY_S)
     if day > _LAST_DAY:
         return None
+    if spec.cycle is not None:
+        start, step = spec.cycle
+        first = start.toordinal() - _EPOCH_ORDINAL
+        day = max(first, day + (second_of_day > spec.first_second_of_day))
+        day += (first - day) % step
+        return None if day > _LAST_DAY else day * DAY_S + spec.first_second_of_day
     if spec.every_day:
         time_s = _time_at_or_after(spec, second_of_day)
         if time_s is not None:
@@ -73,6 +79,10 @@ def days_in_month(spec: CronSpec, year: int, month: int) -> int:
     """Bit n is set if day n of that month matches; the month field is not looked at."""
     first_weekday, length = _month_shape(year, month)
     exists = (2 << length) - 2
+    if spec.cycle is not None:
+        start, step = spec.cycle
+        ahead = (start - date(year, month, 1)).days
+        return sum(2 << day for day in range(max(ahead, ahead % step), length, step))
     if not spec.weekdays_restricted:
         if not spec.days_restricted:
             return exists
@@ -91,7 +101,9 @@ def _month_days(spec: CronSpec, first_weekday: int, length: int) -> int:
     days = spec.day_mask
     if spec.last_day:
         days |= 1 << length
-    nearest = spec.nearest_weekday
+    if 0 < spec.before_last < length:
+        days |= 1 << (length - spec.before_last)
+    nearest = length if spec.last_weekday else spec.nearest_weekday
     if nearest is not None and nearest <= length:
         weekday = (first_weekday + nearest - 1) % 7
         if weekday == 6:

@@ -5,6 +5,7 @@ must be complete: two expressions that match different times never read alike. W
 is interval-like, which matters only where the clock is changed, is left to notes and warnings.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -149,8 +150,11 @@ def surprises(spec: ScheduleSpec) -> list[str]:
     if spec.kind != "cron":
         return []
     cron = parse_cron(spec.cron)
+    if cron.cycle is not None:
+        return []
     return [
         *_seconds_surprises(cron),
+        *_quartz_surprises(cron),
         *_step_surprises(cron),
         *_day_surprises(cron),
         *_rarity_surprises(
@@ -303,6 +307,11 @@ def _second_times(cron: CronSpec) -> str:
 
 def _days(cron: CronSpec) -> str:
     """The days of a description: "every day", "every Monday", "on day 1 of January"."""
+    if cron.cycle is not None:
+        start, step = cron.cycle
+        count, unit = (step, "day") if step % 7 else (step // 7, "week")
+        interval = unit if count == 1 else f"{count} {unit}s"
+        return f"every {interval} from {_WEEKDAYS[start.isoweekday() % 7]} {start}"
     every_month = len(cron.months) == 12
     in_months = "" if every_month else f" in {_names(_MONTHS, [m - 1 for m in cron.months])}"
     of_months = " of the month" if every_month else in_months.replace(" in ", " of ", 1)
@@ -326,6 +335,10 @@ def _days(cron: CronSpec) -> str:
 
 
 def _month_days(cron: CronSpec) -> str:
+    if cron.last_weekday:
+        return "on the last weekday"
+    if cron.before_last:
+        return f"{cron.before_last} day{'s' if cron.before_last > 1 else ''} before the last day"
     if cron.nearest_weekday is not None:
         return f"on the weekday nearest to day {cron.nearest_weekday}"
     parts = [_numbers("day", cron.days)] if cron.days else []
@@ -394,6 +407,15 @@ def _seconds_surprises(cron: CronSpec) -> Iterator[str]:
     yield f"the first of six fields is seconds: this {often}"
 
 
+def _quartz_surprises(cron: CronSpec) -> Iterator[str]:
+    fields = cron.expression.split()
+    if cron.six_fields and "?" in fields and re.search(r"(^|[,Ll-])\d", fields[-1]):
+        yield (
+            "weekday 1 is Monday here but Sunday in Quartz: use names such as MON-FRI, or "
+            "--cron-dialect quartz"
+        )
+
+
 def _step_surprises(cron: CronSpec) -> Iterator[str]:
     fields = (
         ("minutes", cron.minutes, 60),
@@ -415,7 +437,7 @@ def _day_surprises(cron: CronSpec) -> Iterator[str]:
     if cron.days_restricted and cron.weekdays_restricted:
         yield ("day of month and day of week are both set: the job runs when either one matches")
     only_days = cron.days_restricted and not cron.weekdays_restricted and not cron.last_day
-    day = cron.nearest_weekday or (cron.days[0] if cron.days else 1)
+    day = cron.nearest_weekday or (cron.days[0] if cron.days else cron.before_last + 1)
     if only_days and any(LONGEST_MONTH_DAYS[month - 1] < day for month in cron.months):
         yield f"months without a day {day} are skipped; L means the last day of every month"
     if any(n == 5 for _, n in cron.ordinals):

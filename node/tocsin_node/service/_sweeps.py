@@ -43,6 +43,7 @@ class Wide:
     parent: Parent
     filter: RunFilter
     reason: str = ""
+    current_definition: bool = False
 
 
 class Sweeps:
@@ -99,7 +100,14 @@ class Sweeps:
         while True:
             part, at = tuple(names[at : at + SLICE_RUNS]), at + SLICE_RUNS
             is_last = at >= len(names)
-            command = SweepRuns(key, wide.retry, part, wide.reason, last=is_last)
+            command = SweepRuns(
+                key,
+                wide.retry,
+                part,
+                wide.reason,
+                last=is_last,
+                current_definition=wide.current_definition,
+            )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)
             swept = (await self._replica.execute(command)).value

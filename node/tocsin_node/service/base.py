@@ -8,7 +8,7 @@ without having noticed. Refuses to know what is decided.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -20,6 +20,7 @@ from tocsin_node.core.result import Reason
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.replica import Refused, Replica
+from tocsin_node.schedule import parse_cron
 from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
 
@@ -161,6 +162,17 @@ class ServiceBase:
         admission.request_id(request_id, faults)
         now_ms = self._replica.clock.now_ms()
         return context.request_key(request_id, digest(method, *body), now_ms, namespace)
+
+    def _require_syntax(self, crons: Iterable[str]) -> None:
+        """Rejects expressions that an older member could not evaluate if it became the leader."""
+        if self._replica.state.schema < 5 and any(parse_cron(each).extended for each in crons):
+            self._require_schema(5)
+
+    def _require_schema(self, schema: int) -> None:
+        try:
+            self._replica.require_schema(schema)
+        except Refused as refused:
+            raise status.of_rejected(refused.rejected) from None
 
     def _repeated(self, key: RequestKey) -> int | None:
         """Log index of this very request, if it was accepted before.

@@ -54,6 +54,7 @@ class CalendarService(ServiceBase):
         spec = calendar_spec(request.calendar, faults)
         key = self._key(context, "CreateCalendar", request.request_id, faults, name, spec)
         faults.refuse_if_any()
+        self._require_syntax(spec.crons)
 
         def decide() -> Command | Known:
             index = self._repeated(key)
@@ -89,6 +90,7 @@ class CalendarService(ServiceBase):
             request.allow_missing,
         )
         faults.refuse_if_any()
+        self._require_syntax(spec.crons)
 
         def decide() -> Command | Known:
             index = self._repeated(key)

@@ -8,6 +8,7 @@ sees the newest state of each run instead of every step, and can resume on anoth
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -166,6 +167,8 @@ class RunService:
     async def RetryRuns(  # noqa: N802
         self, request: run_pb2.RetryRunsRequest, context: CallContext
     ) -> run_pb2.RetryRunsResponse:
+        current = request.current_definition
+        method = "RetryRuns/current" if current else "RetryRuns"
         faults = Violations()
         names = _names(request, faults)
         if not request.filter:
@@ -179,13 +182,14 @@ class RunService:
                 **await self._change(
                     request.request_id,
                     names,
-                    commands.RetryRuns,
-                    digest("RetryRuns", names),
+                    lambda key, part: commands.RetryRuns(key, part, current),
+                    digest(method, names),
                     context,
                 )
             )
         wide = _wide(request, context.caller, faults, retry=True)
-        body = digest("RetryRuns", request.parent, request.filter)
+        wide = dataclasses.replace(wide, current_definition=current)
+        body = digest(method, request.parent, request.filter)
         return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, body, faults, context))
 
     def _check_id(self, request: _ChangeRequest, faults: Violations) -> None:

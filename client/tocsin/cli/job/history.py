@@ -71,7 +71,7 @@ def audit(
 
     NAME is an existing job, or a namespace with a trailing slash. Without it, all jobs are audited.
     Each occurrence is checked against the job version in effect at the time. Exits with 4 if an
-    outcome is missing, duplicated or unexpected.
+    outcome is missing, duplicated or unexpected, or if croniter computes different local times.
 
     \b
     Examples:
@@ -103,6 +103,9 @@ def audit(
         name=lambda item: item.name,
         empty="no job to audit",
     )
+    for item in audits:
+        for reason in item.not_cross_checked:
+            _output.note(f"{item.name}: not cross-checked: {reason}")
     faults = sum(item.fault_count for item in audits)
     if not faults:
         return

@@ -42,7 +42,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications, storage
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
-from tocsin_node.core.store.history import rewrite_ranges
+from tocsin_node.core.store.history import leave_version, rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import move_run, put_run, retain, retire_run
@@ -308,7 +308,7 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         refused = cannot_retry(state, name)
         refusals.append(refused)
         if refused is None:
-            put_run(state, anew(state, state.runs[name]))
+            _requeue(state, state.runs[name], command.current_definition)
             state.quotas.admit(name)
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
@@ -350,7 +350,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
         elif len(state.waiting) < state.limits.pending_runs and not state.quotas.reached(name):
-            put_run(state, anew(state, run))
+            _requeue(state, run, command.current_definition)
             state.quotas.admit(name)
         else:
             continue
@@ -394,6 +394,15 @@ def cannot_retry(state: State, name: str) -> Reason | None:
     if len(state.waiting) >= state.limits.pending_runs or state.quotas.reached(name):
         return Reason.QUOTA_EXCEEDED
     return None
+
+
+def _requeue(state: State, run: Run, current_definition: bool) -> None:
+    job, again = state.jobs[run.job], anew(state, run)
+    if current_definition and run.version != job.version:
+        # The new handler or payload may not understand the old one's checkpoint.
+        again = replace(changed(again, checkpoint=b""), version=job.version, template=job.template)
+        leave_version(state, job, run.version)
+    put_run(state, again)
 
 
 def anew(state: State, run: Run) -> Run:

@@ -63,7 +63,13 @@ def retain(state: State, own: RunIndex) -> None:
     """
     most = state.limits.runs_per_job
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:
-        retire_run(state, next(iter(own.done or own.failed)))
+        names = own.done or own.failed
+        if len(own.done) == 1 and own.failed and state.schema >= 5:
+            # Keep the newest run, or a job that has recovered would still appear to fail.
+            done, failed = (state.runs[next(reversed(each))] for each in (own.done, own.failed))
+            if done.end_index > failed.end_index:
+                names = own.failed
+        retire_run(state, next(iter(names)))
 
 
 def drop_run(state: State, name: str) -> None:

@@ -6,13 +6,16 @@ and explain.py do.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Parent, Violations
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
+from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
 from tocsin_node.planning.explain import Story
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import LOOK_EVERY, Position, Slice
@@ -31,7 +34,11 @@ _FAULT = {
     FaultKind.VERSION: job_pb2.AUDIT_FAULT_KIND_VERSION,
     FaultKind.COUNT: job_pb2.AUDIT_FAULT_KIND_COUNT,
     FaultKind.EXCLUSION: job_pb2.AUDIT_FAULT_KIND_EXCLUSION,
+    FaultKind.MATCHER: job_pb2.AUDIT_FAULT_KIND_MATCHER,
 }
+
+# One thread, so that concurrent audits cannot crowd out the event loop.
+_cross_checker = ThreadPoolExecutor(1, thread_name_prefix="audit")
 
 
 async def audit_page(
@@ -55,6 +62,7 @@ async def audit_page(
     """
     found: list[job_pb2.JobAudit] = []
     left, faults_left = AUDIT_PAGE_OCCURRENCES, AUDIT_PAGE_FAULTS
+    steps_left = STEPS_MAX
     async for name in names:
         if not parent.holds(name):
             break
@@ -63,7 +71,7 @@ async def audit_page(
         begin_ms = after_ms
         if position is not None and position[1] == name:
             begin_ms = position[0]
-        if found and (left <= 0 or faults_left <= 0 or len(found) >= AUDIT_PAGE_JOBS):
+        if found and (min(left, faults_left, steps_left) <= 0 or len(found) >= AUDIT_PAGE_JOBS):
             # From its beginning: an instant before which nothing can have been asked for.
             return found, (_BEGINNING_MS if begin_ms is None else begin_ms, name)
         book = open_book(state, name)
@@ -71,6 +79,9 @@ async def audit_page(
         result = await _audited(
             audit(book, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1)), pace
         )
+        if windows := windows_of(book, result):
+            loop = asyncio.get_running_loop()
+            steps_left -= await loop.run_in_executor(_cross_checker, cross_check, windows, result)
         left -= result.occurrence_count
         faults_left -= len(result.faults)
         found.append(_audit(name, result))
@@ -89,7 +100,10 @@ async def _audited(steps: Iterator[Audit], pace: Slice) -> Audit:
 
 def _audit(name: str, found: Audit) -> job_pb2.JobAudit:
     proto = job_pb2.JobAudit(
-        name=name, occurrence_count=found.occurrence_count, fault_count=found.fault_count
+        name=name,
+        occurrence_count=found.occurrence_count,
+        fault_count=found.fault_count,
+        not_cross_checked=found.not_cross_checked,
     )
     _convert.put_time(proto.from_time, found.after_ms)
     _convert.put_time(proto.through_time, found.through_ms)

@@ -18,6 +18,7 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
+from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules import dependants
@@ -293,6 +294,12 @@ class JobWrites(ServiceBase):
         """The one command that creates all of these; None if each is to be decided for itself."""
         if not self._replica.clock.is_known or not self._may_plan_zones():
             return None
+        if self._replica.state.schema < commands.SCHEMA:
+            try:
+                for shape in {one.shape for one in wanted}:
+                    self._require_support(shape)
+            except RequestError:
+                return None
         return self._shapes.create(key, wanted, self._replica.clock.now_ms())
 
     def _resolved(self, spec: JobSpec, before: JobSpec | None = None) -> JobSpec:
@@ -361,12 +368,19 @@ class JobWrites(ServiceBase):
                 created earlier in the same batch.
         """
         state = self._replica.state
+        if state.schema < commands.SCHEMA:
+            self._require_support(spec)
         rejected = None if in_batch else dependants.refusal(state, name, spec, before)
         if rejected is not None:
             raise status.of_rejected(rejected)
         _require_calendars(state, spec)
         if before is None:
             _refuse_past_deadlines(name, spec, self._replica.clock.now_ms())
+
+    def _require_support(self, spec: JobSpec) -> None:
+        """During an upgrade, rejects what older members cannot store or plan."""
+        self._require_schema(required_schema(spec))
+        self._require_syntax(each.cron for each in spec.schedules if each.cron)
 
     def _shown(self, changed: object, name: str) -> job_pb2.Job:
         if isinstance(changed, job_pb2.Job):

@@ -1,0 +1,60 @@
+"""Validates jobs and previews schedules without a cluster, for the command line."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations
+from tocsin_node.config import Config, parse
+from tocsin_node.schedule import Fire, describe, preview, surprises
+from tocsin_node.service import _convert
+
+_SMALLEST_CLUSTER = """
+version: 1
+cluster_id: offline
+nodes: [{id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103"}]
+"""
+
+
+def validate(job: job_pb2.Job, config: Config | None = None) -> None:
+    """Raises ValueError if a cluster would reject the job regardless of its state."""
+    faults = Violations()
+    admission.job_name(job.name, "job.name", faults)
+    admission.job_spec(job, faults, config or _default_config())
+    _raise_if_any(faults)
+
+
+def preview_schedules(
+    schedules: Sequence[job_pb2.Schedule], *, now_ms: int, after_ms: int, count: int
+) -> job_pb2.PreviewFireTimesResponse:
+    """Like PreviewFireTimes, with the installed time zone database. Raises ValueError."""
+    faults = Violations()
+    valid = admission.schedules(schedules, "schedules", faults)
+    _raise_if_any(faults)
+    response = job_pb2.PreviewFireTimesResponse()
+    fires: dict[int, Fire] = {}
+    for schedule in valid:
+        response.descriptions.append(describe(schedule))
+        response.warnings.extend(surprises(schedule))
+        for fire in preview(schedule, after_ms, count, now_ms):
+            fires.setdefault(fire.time_ms, fire)
+    for time_ms, fire in sorted(fires.items())[:count]:
+        proto = response.fires.add(local_time=fire.local_time, dst_note=fire.dst_note)
+        _convert.put_time(proto.time, time_ms)
+    return response
+
+
+@cache
+def _default_config() -> Config:
+    return parse(_SMALLEST_CLUSTER, path=Path("cluster.yaml"), env={})
+
+
+def _raise_if_any(faults: Violations) -> None:
+    try:
+        faults.refuse_if_any()
+    except RequestError as error:
+        raise ValueError(error.message) from None
