@@ -309,7 +309,9 @@ class FakeClient:
         refusals = {"j/gone": "RUN_NOT_FOUND", "j/over": "RUN_FINISHED"}
         return [ItemResult(name=n, reason=refusals.get(n, ""), message="") for n in names]
 
-    def retry_runs(self, names: Sequence[str]) -> list[ItemResult]:
+    def retry_runs(
+        self, names: Sequence[str], *, current_definition: bool = False
+    ) -> list[ItemResult]:
         self._note("retry_runs", names)
         refusals = {"j/gone": "RUN_NOT_FOUND", "j/well": "RUN_SUCCEEDED"}
         return [ItemResult(name=n, reason=refusals.get(n, ""), message="") for n in names]

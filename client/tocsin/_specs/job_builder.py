@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
+from tocsin._specs.cron_dialects import translate
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_fields import (
     ATTRIBUTE_FIELDS,
     FIELDS,
     SCHEDULE_FIELDS,
+    WORK_FIELDS,
     Field,
 )
 from tocsin._specs.payload import check_json, check_stock
 from tocsin._specs.relative_times import RelativeTime, resolve_time
+from tocsin._specs.times import known_zone
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     Job,
@@ -27,7 +30,7 @@ from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
-_NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
+NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
 
 
 def build_job(name: str, options: Mapping[str, Any]) -> Job:
@@ -55,7 +58,7 @@ def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[s
             parent, _, name = field.attribute.rpartition(".")
             groups.setdefault(parent, {})[name] = options[field.key]
     attributes = groups.pop("", {})
-    return attributes | {parent: _NESTED[parent](**group) for parent, group in groups.items()}
+    return attributes | {parent: NESTED[parent](**group) for parent, group in groups.items()}
 
 
 def _check_required(fields: Sequence[Field], options: Mapping[str, Any]) -> None:
@@ -71,30 +74,57 @@ def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
         SpecError: options that contradict each other or that would be ignored.
     """
     zone: str | None = options["tz"]
-    _check_required(SCHEDULE_FIELDS, options)
+    local = options["every_local"]
+    zoned = options["cron"] or local
+    _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned})
     bounds: dict[str, datetime | None] = {
         f"{name}_time": options[name] and resolve_time(options[name], zone, option=f"--{name}")
         for name in ("start", "end")
     }
-    if any(bounds.values()) and not options["cron"] and not options["every"]:
+    if any(bounds.values()) and not zoned and not options["every"]:
         raise SpecError("--start and --end need a --cron or an --every")
     times = [time for time in (*options["at"], options["start"], options["end"]) if time]
     naive = any(isinstance(time, RelativeTime) or time.tzinfo is None for time in times)
-    if zone and not options["cron"] and not naive:
+    if zone and not zoned and not naive:
         raise SpecError("--tz needs a --cron, or a time without an offset")
+    rules: dict[str, Any] = {
+        "time_zone": zone or "UTC",
+        "dst_gap": options["dst_gap"] or DstGap.AUTO,
+        "dst_fold": options["dst_fold"] or DstFold.AUTO,
+    }
+    dialect = options["cron_dialect"]
     crons = [
-        Cron(
-            expr,
-            time_zone=zone or "UTC",
-            dst_gap=options["dst_gap"] or DstGap.AUTO,
-            dst_fold=options["dst_fold"] or DstFold.AUTO,
-            **bounds,
-        )
+        Cron(translate(expr, dialect) if dialect else expr, **rules, **bounds)
         for expr in options["cron"]
+    ]
+    crons += [
+        Cron(_local_interval(each, options["start"], zone), **rules, end_time=bounds["end_time"])
+        for each in local
     ]
     intervals = [Every(interval, **bounds) for interval in options["every"]]
     instants = [At(resolve_time(time, zone, option="--at")) for time in options["at"]]
     return [*crons, *intervals, *instants]
+
+
+def _local_interval(interval: timedelta, start: datetime | RelativeTime, zone: str | None) -> str:
+    if not zone:
+        raise SpecError("--every-local needs --tz")
+    first = resolve_time(start, zone, option="--start").astimezone(known_zone(zone))
+    try:
+        return Cron.every(interval, first.replace(tzinfo=None)).expr
+    except ValueError as error:
+        raise SpecError(f"--every-local: {error}") from None
+
+
+def interval_warnings(options: Mapping[str, Any]) -> list[str]:
+    """Warns about an interval that is given with a zone, which it does not follow."""
+    long = any(timedelta(hours=1) < interval for interval in options["every"])
+    if not long or options["tz"] in (None, "", "UTC"):
+        return []
+    return [
+        f"--every is a fixed interval and ignores clock changes in {options['tz']}; "
+        "to keep the local time, use --every-local or --cron"
+    ]
 
 
 def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
@@ -105,7 +135,7 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         raise SpecError(f"{named} and --{ways[-1]} cannot be used together")
     if not ways:
         raise SpecError("nothing to run: give --command, --url or --handler")
-    _check_required(FIELDS, options)
+    _check_required((*WORK_FIELDS, *ATTRIBUTE_FIELDS), options)
     if ways == ["handler"]:
         return _handler_work(options)
     if ways == ["url"]:

@@ -29,7 +29,7 @@ from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.files import MIB
 from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
 from tocsin._specs.errors import SpecError
-from tocsin._specs.job_builder import build_job, schedules_of
+from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
 from tocsin._specs.relative_times import RelativeTime
 from tocsin._specs.values import Pairs
@@ -45,7 +45,7 @@ _PAYLOAD_KEYS = ("args", "payload_base64")
 _OWN_KEYS = ("job", "schedules", "args", "http", "payload_base64")
 _KEYS = frozenset({*_OWN_KEYS, *(field.key for field in FIELDS)})
 _SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
-_SCHEDULE_KINDS = ("cron", "every", "at")  # in the order of `schedules_of`
+_SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.
 _KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field.attribute} | {
     "payload": ("payload", *_PAYLOAD_KEYS, "http", "command", "url"),
@@ -374,6 +374,8 @@ class _Reader:
         for key, value in tree.items():
             if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
                 self._warnings.append(Fault(join(path, key), NO_VALUE))
+        for warning in interval_warnings(options):
+            self._warnings.append(Fault(join(path, "every"), _with_keys(warning)))
         return options
 
 
@@ -425,7 +427,7 @@ def _json_value(node: Node) -> Any:
     return number
 
 
-def _with_keys(error: Exception) -> str:
+def _with_keys(error: Exception | str) -> str:
     """What is wrong, with the keys of documents where the command line has options."""
     message = str(error)
     for field in FIELDS:

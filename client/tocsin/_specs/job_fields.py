@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
+from tocsin._specs.cron_dialects import Dialect
 from tocsin._specs.times import zone_name
 from tocsin._specs.values import AFTER, DURATION, INSTANT, PAYLOAD, Choice, Number, Pairs, Text
 from tocsin.calendar import OnExcluded
@@ -67,11 +68,19 @@ class Field:
 SCHEDULE_FIELDS = (
     Field("every", DURATION, "Run at a fixed interval, such as 5s or 1h30m.", repeated=True),
     Field(
+        "every_local",
+        DURATION,
+        "Run every N days or weeks, such as 2w, at the local time of --start in --tz.",
+        repeated=True,
+        requires="start",
+    ),
+    Field(
         "cron",
         Text("EXPR"),
         "Run on a cron schedule: 5 fields, or 6 with seconds first.",
         repeated=True,
     ),
+    Field("cron_dialect", Choice(Dialect), "Translate --cron from this syntax.", requires="cron"),
     Field(
         "at",
         INSTANT,

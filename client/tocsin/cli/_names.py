@@ -12,21 +12,42 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin.errors import NotFound
+from tocsin.errors import NotAllowed, NotFound
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+_JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z|(manual|after|event)-.+")
 
 
-def check_run_name(ctx: click.Context, param: click.Parameter, value: str) -> str:
-    """Lets a run's name pass, and tells those who name a job where its runs are."""
-    if is_job(value):
-        raise click.UsageError(
-            f"{value} is a job, not a run; list its runs with: tocsin run list {value}", ctx
-        )
-    return value
+def resolve_run(client: Client, name: str, *, stale: bool = False) -> str:
+    """A run's name unchanged, or the name of a job's newest run.
+
+    Raises:
+        NotFound: there is no such job, or it has no runs.
+    """
+    if not is_job(name):
+        _, _, rest = name.partition("/")
+        if not _JOB_PART.fullmatch(rest):
+            return name
+        if _RUN_PART.fullmatch(rest):  # ops/manual-backup could be either
+            try:
+                return client.get_run(name, stale_ok=stale).name
+            except (NotAllowed, NotFound) as error:
+                try:
+                    client.get_job(name, stale_ok=stale)
+                except (NotAllowed, NotFound):
+                    raise error from None
+    job = parent_of(name)
+    for run in client.list_runs(job, stale_ok=stale):
+        return run.name
+    client.get_job(job, stale_ok=stale)
+    raise NotFound(
+        f"job {job} has no runs",
+        reason="RUN_NOT_FOUND",
+        hint=f"start one with tocsin job trigger {job}",
+    )
 
 
 def is_job(name: str) -> bool:

@@ -165,6 +165,11 @@ def table(
         click.echo(_GAP.join(padded).rstrip())
 
 
+def lower_bound(count: int) -> str:
+    """A count of occurrences. The cluster may stop counting at 1,000."""
+    return f"{count}+" if count >= 1000 else str(count)
+
+
 def safe(text: str) -> str:
     """The text on one line, with what could move the cursor or change colours written out."""
     if text.isprintable():

@@ -209,9 +209,8 @@ def _covers(run: Run) -> str:
         return "-"
     if run.covers_from_time == run.covers_to_time:
         return "itself"
-    more = "+" if run.covers_count > 1000 else ""
     return (
-        f"{run.covers_count}{more} {'time' if run.covers_count == 1 else 'times'},"
+        f"{_output.lower_bound(run.covers_count)} {'time' if run.covers_count == 1 else 'times'},"
         f" {shown_instant(run.covers_from_time)} to {shown_instant(run.covers_to_time)}"
     )
 

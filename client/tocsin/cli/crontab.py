@@ -23,6 +23,7 @@ from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import BadInput, file_errors
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
 from tocsin.crontab._machine import is_command, is_user
@@ -174,6 +175,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             if options["prune"]:
                 for name in gone:
                     client.delete_job(name, cancel_active_runs=True)
+        note_schedules(client, (step.job for step in steps if step.action in {"create", "update"}))
     _finish(settings, plans, steps, gone, options, done=done)
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import islice
 from typing import Any, TypeVar
@@ -14,7 +16,7 @@ import click
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_exists, check_run_name, is_job, parent_of
+from tocsin.cli._names import check_exists, is_job, parent_of, resolve_run
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
@@ -24,7 +26,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli._runs import exit_code, output_of, print_run, took, wait_for
+from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
 
@@ -34,9 +36,7 @@ LIST_LIMIT = 100
 
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
-_NAME = click.argument(
-    "name", metavar="RUN", callback=check_run_name, shell_complete=_complete.runs
-)
+_NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.runs)
 
 
 @click.group()
@@ -45,7 +45,8 @@ def run() -> None:
     """List, watch, wait for, cancel and retry runs.
 
     Run names have the form NAMESPACE/JOB/TIME, such as default/hello/20261129T070000Z. The
-    namespace `default` can be omitted.
+    namespace `default` can be omitted. Commands that read one run also accept a job name, which
+    means its newest run.
 
     \b
     Examples:
@@ -120,7 +121,11 @@ def list_(
             Column("RUN", lambda run: run.name),
             Column("STATE", lambda run: run.state),
             Column("ATTEMPTS", lambda run: f"{run.attempt_count}/{run.max_attempts}", right=True),
-            Column("COVERS", lambda run: str(run.covers_count or "-"), right=True),
+            Column(
+                "COVERS",
+                lambda run: _output.lower_bound(run.covers_count) if run.covers_count else "-",
+                right=True,
+            ),
             Column("DUE", lambda run: shown_instant(run.due_time)),
             Column("LATE", lambda run: shown_elapsed(_lateness(run)), right=True),
             Column("TOOK", lambda run: shown_elapsed(took(run)), right=True),
@@ -154,7 +159,7 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
       tocsin run get hello/20261129T070000Z
     """
     with settings.client() as client:
-        found = client.get_run(name, stale_ok=stale)
+        found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
     _output.show_object(
         settings, lambda: as_json(found), name=found.name, text=lambda: print_run(found)
     )
@@ -177,7 +182,7 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
       tocsin run output hello/20261129T070000Z > report.txt
     """
     with settings.client() as client:
-        found = client.get_run(name, stale_ok=stale)
+        found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
     if found.output_dropped:
         raise click.ClickException(
             f"the output of {found.name} was dropped to stay within limits.total_outputs"
@@ -267,7 +272,7 @@ def watch(
             for changed in changes.runs:
                 if changed.state.is_final and not caught_up:
                     continue  # over before anybody watched
-                _print_change(settings, changed)
+                print_change(settings, changed)
                 left = None if left is None else left - 1
                 if left == 0:
                     return
@@ -276,7 +281,8 @@ def watch(
                 _output.note("no leader: still watching, but nothing changes until one is elected")
 
 
-def _print_change(settings: Settings, run: Run) -> None:
+def print_change(settings: Settings, run: Run) -> None:
+    """Prints one line of a watch."""
     newest = run.attempts[-1] if run.attempts else None
     when = run.end_time or (newest and (newest.end_time or newest.start_time)) or run.create_time
     parts = [
@@ -286,7 +292,7 @@ def _print_change(settings: Settings, run: Run) -> None:
         f"attempt {newest.number}/{run.max_attempts}" if newest else "",
         f"token {newest.fencing_token}" if newest else "",
         f"on {newest.worker_id}" if newest and newest.worker_id else "",
-        f"covers {run.covers_count}" if run.covers_count > 1 else "",
+        f"covers {_output.lower_bound(run.covers_count)}" if run.covers_count > 1 else "",
         run.state_reason,
     ]
     _output.stream_object(
@@ -317,6 +323,12 @@ def wait(
     Examples:
       tocsin run wait hello/20261129T070000Z --timeout 5m && echo done
     """
+    began = time.monotonic()
+    limit_s = settings.timeout_s if timeout is None else max(timeout.total_seconds(), READ_WITHIN_S)
+    with replace(settings, timeout_s=limit_s).client() as client:
+        name = resolve_run(client, name)
+    if timeout is not None:
+        timeout = max(timedelta(), timeout - timedelta(seconds=int(time.monotonic() - began)))
     with settings.client() as client:
         ended = wait_for(settings, client, name, timeout)
     _output.show_object(
@@ -407,6 +419,7 @@ def cancel(
 
 @run.command(short_help="Retry failed or cancelled runs.")
 @_NAMES
+@click.option("--current", is_flag=True, help="Use the job's current definition.")
 @_wide_options
 @global_options
 @pass_settings
@@ -414,8 +427,8 @@ def cancel(
 def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **wide: Any) -> None:
     """Requeue failed or cancelled runs with a full set of attempts.
 
-    A run keeps its idempotency key and its original job definition. To run a corrected command or
-    payload, use `tocsin job trigger`.
+    A run keeps its idempotency key. It also keeps its original job definition, unless you pass
+    --current, for example after correcting the command.
 
     With --filter, retries all matching runs except those that succeeded or missed their start
     deadline. The cluster does this in batches and continues if this command is interrupted.
@@ -432,7 +445,10 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
         _sweep(
             settings,
             lambda client, **options: client.retry_matching(
-                wide["filter_"], parent_of(wide["job"]), **options
+                wide["filter_"],
+                parent_of(wide["job"]),
+                current_definition=wide["current"],
+                **options,
             ),
             parent=parent_of(wide["job"]),
             verb="retry",
@@ -444,7 +460,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
-        results = client.retry_runs(names)
+        results = client.retry_runs(names, current_definition=wide["current"])
     _show_results(ctx, settings, results, done="requeued")
 
 

@@ -5,7 +5,17 @@ from __future__ import annotations
 import click
 
 from tocsin.cli._options import global_options
-from tocsin.cli.job import backfill, control, create, files, history, preview, show
+from tocsin.cli.job import (
+    backfill,
+    control,
+    create,
+    files,
+    history,
+    preview,
+    show,
+    update,
+    validate,
+)
 
 
 @click.group(
@@ -25,6 +35,9 @@ from tocsin.cli.job import backfill, control, create, files, history, preview, s
         show.get,
         show.list_,
         show.occurrences,
+        update.edit,
+        update.update,
+        validate.validate,
     ]
 )
 @global_options

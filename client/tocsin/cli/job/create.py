@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from tocsin._specs.job_builder import build_job
+from tocsin._specs.job_builder import build_job, interval_warnings
 from tocsin._specs.job_fields import (
     FIELDS,
 )
@@ -19,12 +19,14 @@ from tocsin.cli._options import (
     global_options,
     pass_settings,
 )
+from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._summary import (
     summary,
 )
+from tocsin.cli.job.files import difference_lines, stored_job
 from tocsin.schedule import At
 from tocsin.types import (
     Job,
@@ -44,7 +46,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     """Create a job that runs a command, an HTTP request or a handler.
 
     A job without a schedule runs only when triggered. --update replaces the whole definition, so
-    omitted options return to their defaults.
+    omitted options return to their defaults. To keep them, use `tocsin job update`.
 
     \b
     Examples:
@@ -63,6 +65,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
             "without --overlap allow: the job runs one run at a time"
         )
     with settings.client() as client:
+        old = stored_job(client, name) if options["update"] else None
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
@@ -70,6 +73,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         else:
             stored = client.create_job(definition, validate_only=dry_run)
             verb = "create"
+        note_schedules(client, [stored])
         missing = "" if dry_run else missing_worker(client, stored)
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
@@ -81,6 +85,12 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
             f"{sentence}: {summary(stored)}{_at_once(stored) if verb == 'create' else ''}"
         ),
     )
+    if old is not None and verb == "update":
+        for line in difference_lines(old, stored):
+            _output.note(line)
+        _output.note("--update resets omitted options; tocsin job update keeps them")
+    for warning in interval_warnings(options):
+        _output.note(f"warning: {warning}")
     if missing:
         _output.note(missing)
 

@@ -40,8 +40,16 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._progress import Progress
+from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.job import _prune
-from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound, TocsinError
+from tocsin.errors import (
+    ApiError,
+    FailedPrecondition,
+    InvalidArgument,
+    NotAllowed,
+    NotFound,
+    TocsinError,
+)
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
 
@@ -139,7 +147,7 @@ def apply(
         raise click.UsageError(
             "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
         )
-    documents = _read(settings, listing.files).good
+    documents = read_jobs(settings, listing.files).good
     pruned: list[JobResult] = []
     with settings.client() as client:
         results = _tried(client, documents)
@@ -152,6 +160,9 @@ def apply(
             results = _stored_all(client, documents)
         if all(result.ok for result in results):
             pruned = _prune.delete(client, obsolete, dry_run=dry_run)
+        if dry_run or not tried_only:
+            pairs = zip(documents, results, strict=True)
+            note_schedules(client, (document.job for document, result in pairs if result.changed))
     deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
@@ -206,7 +217,7 @@ def diff(
       tocsin job diff -f jobs.yaml
       tocsin job diff -f jobs/ || tocsin job apply -f jobs/
     """
-    read = _read(settings, list_files(paths, recursive=recursive).files)
+    read = read_jobs(settings, list_files(paths, recursive=recursive).files)
     with settings.client() as client:
         changes = _changes(client, read.good)
     if settings.output in ("json", "yaml"):
@@ -265,7 +276,9 @@ def export(settings: Settings, /, *, names: Sequence[str], filter_: str, full: b
             for job in jobs:
                 click.echo(job.name)
             return
-        documents = (_document(client, job, full=full) for job in jobs)
+        for job in jobs:
+            require_payload(job)  # before any output
+        documents = (exported(client, job, full=full) for job in jobs)
         if settings.output == "json":
             click.echo(json.dumps(list(documents), indent=2, ensure_ascii=False))
             return
@@ -276,7 +289,18 @@ def export(settings: Settings, /, *, names: Sequence[str], filter_: str, full: b
         _output.note("no jobs")
 
 
-def _document(client: Client, job: Job, *, full: bool) -> Mapping[str, Any]:
+def require_payload(job: Job) -> None:
+    """Refuses a viewer's copy of a job: applying it would erase the payload."""
+    if job.payload_hidden:
+        role = f"operator:{job.name.partition('/')[0]}"
+        raise NotAllowed(
+            f"reading the payload of {job.name} needs the role {role}", reason="PERMISSION_DENIED"
+        )
+
+
+def exported(client: Client, job: Job, *, full: bool) -> Mapping[str, Any]:
+    """The job as a document; without `full`, defaults are omitted."""
+    require_payload(job)
     try:
         return document_of(job, None if full else _defaults(client, job))
     except ValueError as error:
@@ -303,9 +327,14 @@ def _named(client: Client, names: Sequence[str], filter_: str) -> list[Job]:
     return list(found.values())
 
 
-def _defaults(client: Client, job: Job) -> Job:
-    """What the cluster makes of a job of that name that says no more than it must."""
-    return client.apply_job(Job(name=job.name, handler=job.handler), validate_only=True).job
+def _defaults(client: Client, job: Job) -> Job | None:
+    """The cluster's defaults for this job; None if the caller is no editor and cannot ask."""
+    try:
+        # With its own queue, because the namespace may have no grant for the default one.
+        minimal = Job(name=job.name, handler=job.handler, queue=job.queue)
+        return replace(client.apply_job(minimal, validate_only=True).job, queue="default")
+    except NotAllowed:
+        return None
 
 
 @dataclass(frozen=True)
@@ -365,7 +394,7 @@ def _changes(client: Client, documents: Sequence[Document]) -> list[_Change]:
 
 def _change(client: Client, written: Job, applied: Applied) -> _Change:
     """What differs; of a job that is new, what was written down, without all the defaults."""
-    before = None if applied.created else _stored(client, applied.job.name)
+    before = None if applied.created else stored_job(client, applied.job.name)
     old = before or Job(name=applied.job.name, handler="")
     new = applied.job if before is not None else written
     changed = {
@@ -384,6 +413,11 @@ def _change(client: Client, written: Job, applied: Applied) -> _Change:
         tuple(time for time in after_times if time <= end),
     )
     return _Change(applied.job.name, before is None, changed, _changed_words(old, new), times)
+
+
+def difference_lines(old: Job, new: Job) -> list[str]:
+    """The settings that differ, as `job diff` prints them."""
+    return _Change(old.name, False, {}, _changed_words(old, new), ((), ())).lines()[1:]
 
 
 def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None]]:
@@ -468,11 +502,11 @@ def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
     return replace(applied, job=replace(applied.job, after=job.after), changed=True)
 
 
-def _stored(client: Client, name: str) -> Job | None:
+def stored_job(client: Client, name: str) -> Job | None:
     try:
         return client.get_job(name)
     except NotFound:
-        return None  # deleted in between
+        return None
 
 
 def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[datetime], datetime]:
@@ -559,7 +593,7 @@ def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
     return f"would {verb}" if dry_run else f"{verb}d"
 
 
-def _read(settings: Settings, files: Sequence[str]) -> Documents:
+def read_jobs(settings: Settings, files: Sequence[str]) -> Documents:
     """Reads job files and prints their warnings. Raises BadInput with all their errors."""
     texts = {source_name(name): read_text(name, "a job file", FILE_BYTES_MAX) for name in files}
     read = read_what_is_good(texts, Progress("read").advance)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
 import click
 
-from tocsin._specs.job_builder import attributes_of, schedules_of
+from tocsin._specs.job_builder import attributes_of, interval_warnings, schedules_of
 from tocsin._specs.job_fields import (
     EXCLUSION_FIELDS,
     SCHEDULE_FIELDS,
@@ -15,6 +16,7 @@ from tocsin._specs.job_fields import (
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
+from tocsin.cli._needs_node import has_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
@@ -24,6 +26,8 @@ from tocsin.cli._options import (
 from tocsin.cli._output import Column
 from tocsin.cli._values import INSTANT, usage_errors
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job.validate import preview_offline
+from tocsin.errors import ConfigError, Unavailable
 from tocsin.types import (
     Fire,
     Preview,
@@ -47,6 +51,7 @@ from tocsin.types import (
     show_default=True,
     help="Number of occurrences to show.",
 )
+@click.option("--offline", is_flag=True, help="Do not contact a cluster.")
 @global_options
 @pass_settings
 @usage_errors()
@@ -56,7 +61,7 @@ def preview(
     """Show the next occurrences of the job NAME, or of a schedule given as options.
 
     The cluster computes the preview with its own cron rules, DST rules and time zone database.
-    Nothing is stored.
+    If no cluster is found, this machine computes it. Nothing is stored.
 
     \b
     Examples:
@@ -68,7 +73,7 @@ def preview(
     if after is not None:
         # --tz may be there for --after alone.
         after = in_zone(after, zone or "UTC", option="--after")
-        if name or not given["cron"]:
+        if name or not (given["cron"] or given["every_local"] or _has_local_time(given)):
             given["tz"] = None
     schedules = schedules_of(given)
     if bool(name) == bool(schedules):
@@ -78,8 +83,20 @@ def preview(
             "--exclude cannot be used with a job name; a stored job has its own calendars"
         )
     calendars = attributes_of(EXCLUSION_FIELDS, given)
-    with settings.client() as client:
-        found = client.preview(name or schedules, after=after, count=count, **calendars)
+    if options["offline"]:
+        if name or calendars:
+            raise click.UsageError("--offline cannot read a stored job or calendar")
+        found = preview_offline(schedules, after, count)
+    else:
+        try:
+            with settings.client() as client:
+                found = client.preview(name or schedules, after=after, count=count, **calendars)
+        except (ConfigError, Unavailable):
+            if name or calendars or settings.target or settings.credentials or not has_node():
+                raise
+            _output.note("no cluster found: using this machine's time zone database")
+            found = preview_offline(schedules, after, count)
+    found = replace(found, warnings=(*found.warnings, *interval_warnings(given)))
     if settings.output == "name":
         for fire in found.fires:
             click.echo(fire.time.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
@@ -87,6 +104,11 @@ def preview(
         _output.show_object(
             settings, lambda: as_json(found), name="", text=lambda: _print_preview(found)
         )
+
+
+def _has_local_time(options: dict[str, Any]) -> bool:
+    times = (*options["at"], options["start"], options["end"])
+    return any(time and getattr(time, "tzinfo", None) is None for time in times)
 
 
 def _print_preview(preview: Preview) -> None:

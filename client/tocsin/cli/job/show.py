@@ -27,7 +27,6 @@ from tocsin.cli.job._summary import (
 )
 from tocsin.types import (
     Job,
-    OccurrenceRange,
     RetryPolicy,
 )
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
@@ -290,7 +289,7 @@ def occurrences(
         [
             Column("FROM", lambda item: shown_instant(item.from_time)),
             Column("TO", lambda item: shown_instant(item.to_time)),
-            Column("COUNT", _shown_count, right=True),
+            Column("COUNT", lambda item: _output.lower_bound(item.count), right=True),
             Column("OUTCOME", lambda item: item.outcome),
             Column("RUN OR REASON", lambda item: item.run or item.reason or "-"),
             Column("LOG INDEX", lambda item: str(item.log_index), right=True),
@@ -299,7 +298,3 @@ def occurrences(
         name=lambda item: shown_instant(item.from_time),
         empty=f"no occurrences recorded yet for {name}",
     )
-
-
-def _shown_count(item: OccurrenceRange) -> str:
-    return f"{item.count}+" if item.count > 1000 else str(item.count)

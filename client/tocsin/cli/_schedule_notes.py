@@ -1,0 +1,58 @@
+"""Prints the meaning and the warnings of schedules on stderr, for commands that store them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import TYPE_CHECKING
+
+from tocsin.cli import _output
+from tocsin.errors import ApiError
+from tocsin.schedule import Cron, Schedule
+from tocsin.types import Job, MisfirePolicy, OverlapPolicy, Preview
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+DESCRIBED_MAX = 50  # jobs; warnings cover all of them
+NAMES_SHOWN = 3
+
+
+def note_schedules(client: Client, jobs: Iterable[Job]) -> None:
+    """Never fails, because the jobs may already be stored."""
+    try:
+        print_notes(lambda schedule: client.preview([schedule], count=1), jobs)
+    except ApiError as error:
+        _output.note(f"warning: cannot describe the schedules: {error}")
+
+
+def print_notes(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> None:
+    """Prints each distinct warning once, with the jobs that it applies to."""
+    preview = cache(preview)
+    warnings: dict[str, list[str]] = {}
+    count = 0
+    for count, job in enumerate((job for job in jobs if job.schedules), start=1):
+        found = _policy_warnings(job)
+        for schedule in job.schedules:
+            if count <= DESCRIBED_MAX:
+                _output.note(f"{job.name} runs {preview(schedule).descriptions[0]}")
+            if isinstance(schedule, Cron):
+                found += preview(schedule).warnings
+        for warning in dict.fromkeys(found):
+            warnings.setdefault(warning, []).append(job.name)
+    if count > DESCRIBED_MAX:
+        _output.note(
+            f"{count - DESCRIBED_MAX} more jobs have schedules; see tocsin job preview JOB"
+        )
+    for warning, names in warnings.items():
+        more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+        _output.note(f"warning: {', '.join(names[:NAMES_SHOWN])}{more}: {warning}")
+
+
+def _policy_warnings(job: Job) -> list[str]:
+    separate = job.overlap_policy in (OverlapPolicy.QUEUE_ALL, OverlapPolicy.ALLOW)
+    if job.misfire_policy is not MisfirePolicy.ALL or separate:
+        return []
+    return [
+        "misfire all runs each missed occurrence separately only with overlap queue_all or allow"
+    ]

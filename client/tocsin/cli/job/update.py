@@ -1,0 +1,116 @@
+"""`tocsin job update` and `edit`. Both send the job's etag, so they overwrite no other change."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from tocsin._specs.job_builder import interval_warnings
+from tocsin._specs.job_fields import FIELDS
+from tocsin._specs.job_patch import Patch
+from tocsin._specs.job_words import dumped
+from tocsin.cli import _complete, _output
+from tocsin.cli._files import BadInput
+from tocsin.cli._json import as_json
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._schedule_notes import note_schedules
+from tocsin.cli._values import usage_errors
+from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job.files import difference_lines, exported, read_jobs, require_payload
+from tocsin.errors import InvalidArgument
+from tocsin.types import Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+
+@click.command(short_help="Change some settings of a job.")
+@click.argument("name", shell_complete=_complete.jobs)
+@field_options(*(replace(field, default="") for field in FIELDS))
+@click.option(
+    "--unset",
+    multiple=True,
+    metavar="OPTION[.NAME]",
+    help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
+)
+@click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
+@global_options
+@pass_settings
+@usage_errors()
+def update(
+    settings: Settings, /, *, name: str, unset: Sequence[str], dry_run: bool, **options: Any
+) -> None:
+    """Change only the given settings of a job, and show the difference.
+
+    NAME=VALUE options add or change entries. Other repeatable options replace the list. A new
+    schedule replaces the job's only one, or those of its own kind, and keeps their zone and bounds.
+
+    \b
+    Examples:
+      tocsin job update billing/report --cron '0 3 * * *'
+      tocsin job update hello --env LEVEL=debug --unset jitter --dry-run
+    """
+    patch = Patch(options, unset)
+    with settings.client() as client:
+        old = client.get_job(name)
+        require_payload(old)
+        _store(settings, client, old, patch.apply(old), dry_run=dry_run)
+    for warning in interval_warnings(options):
+        _output.note(f"warning: {warning}")
+
+
+@click.command(short_help="Edit a job in your editor.")
+@click.argument("name", shell_complete=_complete.jobs)
+@global_options
+@pass_settings
+def edit(settings: Settings, /, *, name: str) -> None:
+    """Open a job as YAML in $VISUAL or $EDITOR, then store it and show the difference.
+
+    If the result is invalid, or the job has changed meanwhile, your text is kept in a file.
+
+    \b
+    Examples:
+      tocsin job edit billing/report
+    """
+    with settings.client() as client:
+        old = client.get_job(name)
+        original = dumped(exported(client, old, full=False)).encode()
+    with tempfile.NamedTemporaryFile(prefix="tocsin-", suffix=".yaml", delete=False) as file:
+        file.write(original)
+    path, stored = Path(file.name), False
+    try:
+        click.edit(filename=file.name)
+        document, *others = read_jobs(settings, [file.name]).good
+        if others or document.name != old.name:
+            raise BadInput(f"the file must define only the job {old.name}")
+        with settings.client() as client:
+            _store(settings, client, old, replace(document.job, etag=old.etag), dry_run=False)
+        stored = True
+    except InvalidArgument as error:
+        raise BadInput(f"{path}: {document.explain(str(error))}") from error
+    finally:
+        if stored or not path.exists() or path.read_bytes() in (original, b""):
+            path.unlink(missing_ok=True)
+        else:
+            _output.note(
+                f"your edit is saved; check it with: tocsin job diff -f {quote(file.name)}"
+            )
+
+
+def _store(settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool) -> None:
+    applied = client.apply_job(new, validate_only=dry_run)
+
+    def show() -> None:
+        verb = "would update" if dry_run else "updated"
+        click.echo(f"{verb if applied.changed else 'no change to'} {old.name}")
+        for line in difference_lines(old, applied.job):
+            click.echo(_output.safe(line))
+
+    _output.show_object(settings, lambda: as_json(applied.job), name=old.name, text=show)
+    note_schedules(client, [applied.job])
