@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import signal
 import socket
@@ -100,3 +101,28 @@ def test_who_leads_while_the_nodes_stop_is_no_news(
     said = capsys.readouterr().out
     assert "n1 leads" in said
     assert "n2 leads" not in said
+
+
+def test_up_starts_only_the_missing_nodes(cluster_file):
+    with cluster_file.open("a") as file:
+        for name in ("n2", "n3"):
+            raft, api = free_ports(2)
+            file.write(f'  - {{id: {name}, raft: "127.0.0.1:{raft}", api: "127.0.0.1:{api}"}}\n')
+
+    @contextlib.contextmanager
+    def running(*arguments, prints):
+        command = [sys.executable, "-m", "tocsin", *arguments, "-c", str(cluster_file)]
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as process:
+            try:
+                assert any(prints in line for line in process.stdout)
+                yield process
+            finally:
+                process.terminate()
+                process.communicate(timeout=DEADLINE_S)
+
+    with running("node", "--node", "n2", prints=" ready: ") as first:
+        with running("up", prints=" leads (term") as others:
+            assert others.poll() is None
+        assert (others.returncode, first.poll()) == (0, None)

@@ -104,7 +104,15 @@ def tree(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_the_first_screen_works_word_for_word(tree: Path) -> None:
-    start, work, create, kill = blocks("Your first job")
+    (first,) = blocks("Your first job")
+    dev = Shell(tree, "dev", first)
+    try:
+        until("a run prints", lambda: "    hi\n" in dev.text(), dev)
+        assert [job["name"] for job in json_of(tree, "job list")] == ["default/hello"]
+    finally:
+        dev.stop()
+
+    start, work, create, kill = blocks("Try a failover")
     nodes = Shell(tree, "1", start)
     shells = [nodes]
     try:

@@ -329,6 +329,7 @@ class FakeClient:
     def _swept(
         self,
         *,
+        current_definition: bool = False,
         validate_only: bool = False,
         progress: Callable[[WideChange], None] | None = None,
     ) -> WideChange:

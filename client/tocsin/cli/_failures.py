@@ -33,7 +33,10 @@ _HINTS: tuple[tuple[type[Exception], str], ...] = (
     (errors.AlreadyExists, "--update changes an existing job"),
     (errors.Conflict, "it was changed concurrently: check its current state, then retry"),
     (errors.NoLeader, "a majority of the nodes must be running: check tocsin cluster status"),
-    (errors.Unavailable, "is the cluster up? start it with tocsin up, or pass -c or -e"),
+    (
+        errors.Unavailable,
+        "is the cluster up? start it with tocsin up or tocsin dev, or pass -c or -e",
+    ),
     (errors.OutcomeUnknown, "it may have taken effect: check before you retry"),
     (errors.DeadlineExceeded, "it may have taken effect: check before you retry"),
     (errors.Overloaded, "nothing was written: retry later"),

@@ -62,8 +62,8 @@ class Settings:
         if self.open_client is None:
             from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
 
-            if resolve(self.target, self.credentials).credentials is None:
-                moved.credentials = ""
+            file = resolve(self.target, self.credentials).credentials
+            moved.credentials = "" if file is None else str(file.path)
         return moved
 
     @property

@@ -91,9 +91,10 @@ def _compare(window: Window, found: Audit, steps_max: int) -> tuple[int, str]:
             expected = reference.get_next(datetime)
             next_s = wall.wall_at_or_after(window.cron, at_s + 1)
             if next_s is None or _local(next_s) != expected:
+                ours = "nothing" if next_s is None else _local(next_s)
                 message = (
                     f"{window.cron.expression}: after {_local(at_s)} local time, Tocsin finds "
-                    f"{'nothing' if next_s is None else _local(next_s)} and croniter finds {expected}"
+                    f"{ours} and croniter finds {expected}"
                 )
                 found.add(FaultKind.MATCHER, window.after_ms, window.until_ms, 1, message)
                 return step, ""

@@ -36,6 +36,7 @@ from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import Book, open_book, span_of
+from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, preview
 
 NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # how far away a neighbouring time is looked for
@@ -346,7 +347,8 @@ def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[S
     if run.attempt_count or run.last_token:
         made = f"run {run.name} was created, due at {_utc(run.due_time_ms)}"
     if run.covers_count > 1:
-        made += f"; it covers {run.covers_count} nominal times"
+        least = "at least " if run.covers_count >= COUNT_EXACT_MAX else ""
+        made += f"; it covers {least}{run.covers_count} nominal times"
     yield Step("run", made, run.create_index, run.create_time_ms)
     for attempt in run.attempts:
         yield from _attempt_steps(attempt)

@@ -330,9 +330,12 @@ def _named(client: Client, names: Sequence[str], filter_: str) -> list[Job]:
 def _defaults(client: Client, job: Job) -> Job | None:
     """The cluster's defaults for this job; None if the caller is no editor and cannot ask."""
     try:
-        # With its own queue, because the namespace may have no grant for the default one.
-        minimal = Job(name=job.name, handler=job.handler, queue=job.queue)
-        return replace(client.apply_job(minimal, validate_only=True).job, queue="default")
+        # The namespace may have no grant for the default queue, and subscriptions have their own
+        # default overlap policy.
+        minimal = Job(name=job.name, handler=job.handler, queue=job.queue, notify=job.notify)
+        return replace(
+            client.apply_job(minimal, validate_only=True).job, queue="default", notify=None
+        )
     except NotAllowed:
         return None
 

@@ -1,0 +1,80 @@
+"""`tocsin dev` as a real process."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from tocsin import Client
+from tocsin._transport import credentials, dev_folder
+from tocsin._transport.addresses import split_address
+from tocsin.errors import NotAllowed
+
+TOCSIN = [sys.executable, "-m", "tocsin"]
+
+
+def until(condition):
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, Path("log").read_text()
+        time.sleep(0.1)
+
+
+@contextlib.contextmanager
+def dev(*arguments, prints):
+    log = Path("log")
+    with (
+        log.open("w") as out,
+        subprocess.Popen([*TOCSIN, "dev", *arguments], stdout=out, stderr=out) as process,
+    ):
+        try:
+            until(lambda: prints in log.read_text() or process.poll() is not None)
+            assert process.poll() is None, log.read_text()
+            yield process
+        finally:
+            process.terminate()
+
+
+def test_dev_runs_files_keeps_its_data_and_needs_its_credential(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("mycrontab").write_text("0 0 1 1 * echo yearly\n")
+    with dev("mycrontab", "--tz=UTC", prints="ready:") as process, Client() as client:
+        (job,) = client.list_jobs()
+        client.trigger(job.name)
+        until(lambda: "    yearly\n" in Path("log").read_text())
+        assert "dashboard: http://127.0.0.1:" in Path("log").read_text()
+        until(lambda: len(client.list_workers()) == 3)
+        assert "notifications" in client.get_access().namespaces[0].queues
+
+        assert dev_folder.FOLDER.stat().st_mode & 0o077 == 0
+        guess = json.loads(dev_folder.CREDENTIALS.read_text()) | {"token": credentials.new_token()}
+        Path("guess.cred").write_text(json.dumps(guess))
+        with Client(credentials="guess.cred") as other, pytest.raises(NotAllowed):
+            other.trigger(job.name)
+        second = subprocess.run([*TOCSIN, "dev"], capture_output=True, text=True, check=False)
+        assert "already running" in second.stderr
+    assert process.returncode == 0
+    assert "Traceback" not in Path("log").read_text()
+
+    with socket.create_server(split_address(guess["endpoints"]["n1"])):
+        taken = subprocess.run([*TOCSIN, "dev"], capture_output=True, text=True, check=False)
+    assert "delete .tocsin/cluster.yaml" in taken.stderr
+    Path(".tocsin/cluster.yaml").unlink()
+
+    Path("jobs.yaml").write_text(
+        "{job: pay/a, queue: slow, at: 2020-01-01T00:00:00Z, command: echo paid}"
+    )
+    with dev("jobs.yaml", prints="    paid\n") as process, Client() as client:
+        assert client.get_job(job.name).last_run_state == "SUCCEEDED"
+        process.kill()
+        until(lambda: dev_folder.find(only_if_running=True) is None)
+
+    assert dev_folder.find(only_if_running=False)
+    monkeypatch.setattr(os, "geteuid", lambda: -1)
+    assert dev_folder.find(only_if_running=False) is None
