@@ -158,6 +158,7 @@ class AuditFaultKind(enum.StrEnum):
     VERSION = "VERSION"
     COUNT = "COUNT"
     EXCLUSION = "EXCLUSION"
+    MATCHER = "MATCHER"
 
 
 class NodeRole(enum.StrEnum):
@@ -283,6 +284,9 @@ class Job:
         dropped_event_count, last_dropped_event_time: out; events that a subscription was not told
             of, as too many of its runs had not ended.
         dead_letter_count: out; runs that are kept as FAILED.
+        description: what the job is for; at most 1,024 characters.
+        last_run, last_run_state, last_run_time: out; the retained run that finished last.
+        payload_hidden: out; `payload` is empty because the caller is only a viewer.
         waits_for: out, from `get_job` alone: why the oldest waiting run waits.
         uid, etag, paused, pause_note, next_fire_time, create_time, update_time, mark_time,
             active_run_count, finished, occurrence_run_count: out. An etag that is not 0 makes
@@ -333,6 +337,11 @@ class Job:
     active_run_count: int = 0
     finished: bool = False
     occurrence_run_count: int = 0
+    description: str = ""
+    last_run: str = ""
+    last_run_state: RunState | None = None
+    last_run_time: datetime | None = None
+    payload_hidden: bool = False
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -350,11 +359,16 @@ class Job:
 
 @dataclass(frozen=True, kw_only=True)
 class Applied:
-    """What applying a job did: `changed` is False when the stored definition was the same."""
+    """What applying a job did: `changed` is False when the stored definition was the same.
+
+    Attributes:
+        differences: set by `update_job`; the old and new value of each attribute that changed.
+    """
 
     job: Job
     created: bool
     changed: bool
+    differences: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -670,6 +684,7 @@ class JobAudit:
     Attributes:
         occurrence_count: nominal times that the schedule names there.
         fault_count: differences found; the first of many are in `faults`.
+        not_cross_checked: cron expressions that were not fully compared with croniter, and why.
     """
 
     name: str
@@ -678,6 +693,7 @@ class JobAudit:
     occurrence_count: int
     fault_count: int
     faults: Sequence[AuditFault]
+    not_cross_checked: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -471,6 +471,17 @@ def test_retention_keeps_failures_longest_and_never_drops_an_active_run(m: Machi
     assert kept == [held, failed, name]
 
 
+@pytest.mark.parametrize("schema", [4, 5])
+def test_a_success_is_kept_after_failures_have_filled_the_history(m, schema):
+    m.state.schema = schema
+    m.limits(runs_per_job=2)
+    m.create(every_s=0, overlap=Overlap.ALLOW, retry=RetryPolicy(max_attempts=1))
+    names = [m.trigger().name for _ in range(3)]
+    for name, end in zip(names, (m.fail, m.fail, m.succeed), strict=True):
+        end(name, m.grant(name))
+    assert [run.name for run in m.runs()] == (names[1:] if schema == 5 else names[:2])
+
+
 def test_finished_runs_go_by_age_the_ledger_stays(m: Machine) -> None:
     m.limits(run_retention_ms=5_000)
     m.create()

@@ -77,7 +77,7 @@ def schedules_of(options: Mapping[str, Any]) -> list[Schedule]:
     local = options["every_local"]
     zoned = options["cron"] or local
     _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned})
-    bounds: dict[str, datetime | None] = {
+    bounds: dict[str, Any] = {
         f"{name}_time": options[name] and resolve_time(options[name], zone, option=f"--{name}")
         for name in ("start", "end")
     }

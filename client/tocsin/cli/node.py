@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._platform.files import lock
 from tocsin.cli import _output
 from tocsin.cli._files import BadInput
 from tocsin.cli._needs_node import need_node
@@ -98,7 +99,7 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
 
     Each node is a separate process. Its process id is printed, so you can kill it to test failover.
     A second Ctrl-C kills the nodes immediately. Start workers separately: `tocsin worker shell` for
-    commands, `tocsin worker notify` for notifications.
+    commands, `tocsin worker notify` for notifications. Nodes that already run are left alone.
 
     \b
     Examples:
@@ -106,13 +107,36 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
       tocsin up -c cluster.yaml --data-dir /tmp/tocsin
     """
     need_node("tocsin up")
+    if settings.config is None and not settings.cluster_file.exists():
+        raise BadInput(
+            "there is no cluster.yaml here: pass -c FILE, or start a local node with tocsin dev"
+        )
     config = checked_config(settings.cluster_file)
     if config.auth is not None:
         raise BadInput(
             f"{settings.cluster_file} enables auth: start each node with tocsin node --node ID"
         )
-    runner = _Up(settings.cluster_file, list(config.node_ids), data_dir, verbose=verbose)
+    missing = []
+    for node_id in config.node_ids:
+        if _is_running(Path(data_dir, node_id) if data_dir else config.node_data_dir(node_id)):
+            _output.note(f"{node_id} is already running, and stays up after Ctrl-C")
+        else:
+            missing.append(node_id)
+    if not missing:
+        raise click.ClickException("all nodes are already running")
+    runner = _Up(settings.cluster_file, missing, data_dir, verbose=verbose)
     ctx.exit(asyncio.run(runner.run()))
+
+
+def _is_running(folder: Path) -> bool:
+    """Whether a node holds the lock of this data directory."""
+    name = importlib.import_module("tocsin_node.raft.storage.datadir").LOCK_NAME
+    try:
+        with (folder / name).open("r+b") as file:
+            lock(file.fileno(), wait=False)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def checked_config(path: Path) -> Any:
@@ -243,7 +267,7 @@ class _Up:
                 if self._stops_asked:
                     return  # each handover on the way down would be told as news
                 if leader and (leader, term) != known:
-                    click.echo(f"{leader} leads (term {term}); Ctrl-C stops all nodes")
+                    click.echo(f"{leader} leads (term {term}); Ctrl-C stops these nodes")
                     sys.stdout.flush()
                     if not known[0]:
                         _output.note(f"next, in another shell: tocsin worker shell{self._option}")

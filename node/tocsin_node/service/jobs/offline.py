@@ -16,6 +16,7 @@ from tocsin_node.service import _convert
 _SMALLEST_CLUSTER = """
 version: 1
 cluster_id: offline
+data_dir: data
 nodes: [{id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103"}]
 """
 
