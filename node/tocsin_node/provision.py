@@ -9,6 +9,8 @@ admin.cred          a root admin's credential file
 from __future__ import annotations
 
 import re
+import shutil
+import socket
 import tempfile
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -24,6 +26,7 @@ from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
 from tocsin_node import certs
+from tocsin_node.ports import free_ports
 from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
 
 ADMIN_FILE = "admin.cred"
@@ -195,6 +198,34 @@ def _hosts(folder: Path, certificate: Path, config: Config | None) -> list[str] 
     if config is None and own_file.is_file():
         config = load(own_file, env={})
     return config.hosts().get(certificate.stem) if config else None
+
+
+def local_node(path: Path, node_id: str) -> Config:
+    """Prepares a secured one-node cluster on loopback, or renews its certificate.
+
+    Deleting the credential file makes this issue a new one. The data is kept.
+    """
+    if not path.exists():
+        listeners = zip(("raft", "api", "web"), free_ports(3), strict=True)
+        node = {"id": node_id, **{name: f"127.0.0.1:{port}" for name, port in listeners}}
+        document = {"version": 1, "cluster_id": "dev", "data_dir": "data", "nodes": [node]}
+        path.with_name(ADMIN_FILE).unlink(missing_ok=True)
+        write_private(path, yaml.safe_dump(document, sort_keys=False).encode())
+    if not path.with_name(ADMIN_FILE).exists():
+        shutil.rmtree(path.with_name(CERTS_FOLDER), ignore_errors=True)
+        secure_in_place(path)
+    config = load(path, env={})
+    # The admin token is sent to the web port without TLS, so no other program may hold it.
+    for address in config.node(node_id).advertised.values():
+        try:
+            socket.create_server(split_address(address)).close()
+        except OSError as error:
+            raise ProvisionError(
+                f"cannot listen on {address}: stop the program that uses it, or delete {path} to "
+                "choose new ports"
+            ) from error
+    renew(config.certs_dir, days=certs.DAYS, config=config)
+    return config
 
 
 def secure_in_place(path: Path) -> Path:

@@ -10,10 +10,12 @@ import time
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from tocsin import Client
 from tocsin._transport import credentials, dev_folder
 from tocsin._transport.addresses import split_address
+from tocsin.cli import cli
 from tocsin.errors import NotAllowed
 
 TOCSIN = [sys.executable, "-m", "tocsin"]
@@ -57,6 +59,10 @@ def test_dev_runs_files_keeps_its_data_and_needs_its_credential(tmp_path, monkey
         Path("guess.cred").write_text(json.dumps(guess))
         with Client(credentials="guess.cred") as other, pytest.raises(NotAllowed):
             other.trigger(job.name)
+        viewer = guess | {"token": client.create_token("ann", ["viewer:default"]).secret}
+        Path("viewer.cred").write_text(json.dumps(viewer))
+        export = CliRunner().invoke(cli, ["job", "export", "--full", "--credentials=viewer.cred"])
+        assert (export.exit_code, export.stdout) == (6, "")
         second = subprocess.run([*TOCSIN, "dev"], capture_output=True, text=True, check=False)
         assert "already running" in second.stderr
     assert process.returncode == 0

@@ -171,10 +171,10 @@ def test_wait_ends_with_the_run_and_says_how(
     tocsin: Tocsin, client: FakeClient, state: RunState, code: int
 ) -> None:
     client.runs = [make_run(state=state)]
-    result = tocsin("run", "wait", "hello/x", "--timeout", "1m30s", "-o", "json")
+    result = tocsin("run", "wait", "hello/20261129T120000Z", "--timeout", "1m30s", "-o", "json")
     assert result.exit_code == code
     assert json.loads(result.stdout)["state"] == f"RUN_STATE_{state}"
-    assert client.asked("wait_run") == [(("hello/x", 90.0), {})]
+    assert client.asked("wait_run") == [(("hello/20261129T120000Z", 90.0), {})]
     # --timeout is the wait's here, and does not shorten the calls.
     assert client.opened_with[0].timeout_s == 10.0
 
@@ -301,8 +301,8 @@ def test_lists_take_further_terms_and_may_be_stale(tocsin: Tocsin, client: FakeC
         (("", 'state=FAILED label.a="x  y"'), {"stale_ok": True}),
     ]
     client.runs = [make_run()]
-    tocsin("run", "get", "hello/x", "--stale")
-    assert client.asked("get_run") == [(("hello/x",), {"stale_ok": True})]
+    tocsin("run", "get", "hello/20261129T120000Z", "--stale")
+    assert client.asked("get_run") == [(("hello/20261129T120000Z",), {"stale_ok": True})]
 
 
 def test_a_watch_takes_further_terms(tocsin: Tocsin, client: FakeClient) -> None:
@@ -321,7 +321,7 @@ def test_a_watch_takes_further_terms(tocsin: Tocsin, client: FakeClient) -> None
         (("job", "audit"), "audit_jobs"),
         (("job", "explain", "hello", "2026-11-29T12:00:00Z"), "explain"),
         (("run", "list"), "list_runs"),
-        (("run", "get", "hello/x"), "get_run"),
+        (("run", "get", "hello/20261129T120000Z"), "get_run"),
         (("fence", "get", "r"), "get_fence"),
         (("queue", "list"), "list_queues"),
         (("namespace", "get", "a"), "get_queue"),
@@ -359,13 +359,11 @@ def test_a_job_or_namespace_that_does_not_exist_is_an_error(
 
 
 @pytest.mark.parametrize("command", ["get", "output", "wait"])
-def test_a_job_where_a_run_is_meant_is_told_apart(
-    tocsin: Tocsin, client: FakeClient, command: str
-) -> None:
-    result = tocsin("run", command, "hello")
-    assert result.exit_code == 2
-    assert "hello is a job, not a run; list its runs with: tocsin run list hello" in result.stderr
-    assert client.calls == []
+def test_a_job_name_means_its_newest_run(tocsin, client, command):
+    client.runs = [make_run(state=RunState.SUCCEEDED), make_run("default/hello/manual-older")]
+    assert tocsin("run", command, "hello").exit_code == 0
+    ((arguments, _),) = client.asked("wait_run" if command == "wait" else "get_run")
+    assert arguments[0] == client.runs[0].name
 
 
 @pytest.mark.parametrize("command", ["cancel", "retry"])

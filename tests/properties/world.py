@@ -225,9 +225,7 @@ class World:
 
     def retry(self) -> None:
         names = tuple(self.random.sample(sorted(self.state.runs), min(6, len(self.state.runs))))
-        self.user(
-            c.RetryRuns(self.request(), names, self.state.schema >= 5 and self.state.index % 2 == 0)
-        )
+        self.user(c.RetryRuns(self.request(), names, self.state.index % 2 == 0))
 
     def sweep(self) -> None:
         """A slice of a wide change: of a new one, of the last one, or that one once more."""

@@ -2,6 +2,7 @@
 
 import itertools
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 from tests.release.single_node import USER_PROGRAM
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import extract, python
-from tocsin import ApiError, AsyncClient, Cron, Job
+from tocsin import ApiError, AsyncClient, Calendar, Cron, Job
 from tocsin_node.verify.replicas import final_states, read_digest
 
 
@@ -30,6 +31,14 @@ async def assert_same_state(cluster, client):
     leader = await cluster.leader(client)
     found = await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
     assert len({(each.index, each.digest) for each in found.states}) == 1, found
+
+
+async def stored_jobs(client):
+    """Without the last run, which released nodes do not report."""
+    return [
+        replace(job, last_run="", last_run_state=None, last_run_time=None)
+        async for job in client.list_jobs()
+    ]
 
 
 async def write_until_compacted(cluster, client, node_ids):
@@ -72,15 +81,30 @@ async def test_a_mixed_cluster_replicates_installs_snapshots_and_upgrades(
             await make_leader(mixed, client, node_id)
             await client.create_job(Job(name=f"via-{node_id}", handler="h"))
 
-        jobs = [job async for job in client.list_jobs()]
+        jobs = await stored_jobs(client)
         runs = {run.name: run.result async for run in client.list_runs()}
         assert (len(jobs), len(runs)) == (6, 3)
         for node_id in ("n2", "n1" if majority_released else "n3"):
             mixed.start_node(node_id, released=False)
             await assert_same_state(mixed, client)
-        assert [job async for job in client.list_jobs()] == jobs
+        assert await stored_jobs(client) == jobs
         assert {run.name: run.result async for run in client.list_runs()} == runs
     assert not mixed.scratch.dead()
+
+
+async def test_new_schedule_syntax_and_descriptions_wait_for_the_upgrade(mixed):
+    for node_id in mixed.scratch.node_ids:
+        mixed.start_node(node_id, released=node_id != "n3")
+    crons = ("0 0 LW * *", "0 0 L-3 * *", "@every 2w from 2027-03-01T09:00")
+    jobs = [Job(name="a", handler="h", schedules=[Cron(expr)]) for expr in crons]
+    async with AsyncClient(str(mixed.scratch.config), timeout=PATIENCE_S) as client:
+        await make_leader(mixed, client, "n3")
+        for job in (*jobs, Job(name="a", handler="h", description="new")):
+            with pytest.raises(ApiError, match="needs schema 5"):
+                await client.create_job(job)
+            assert [each.reason for each in await client.apply_jobs([job])] == ["SCHEMA_TOO_OLD"]
+        with pytest.raises(ApiError, match="needs schema 5"):
+            await client.apply_calendar(Calendar(name="c", crons=["* * LW * *"]))
 
 
 async def test_an_upgraded_cluster_warns_about_byte_limits_but_is_healthy(mixed):

@@ -31,6 +31,7 @@ from grpc_status import rpc_status
 
 from tocsin._transport import discovery
 from tocsin._transport import retry as _retry
+from tocsin._transport import dev_folder
 from tocsin._transport.credentials import SERVER_NAME, CredentialFile
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin._transport.forks import Forks
@@ -104,7 +105,8 @@ def resolve(
 
     Args:
         endpoints: path of a cluster.yaml; addresses, as a list or separated by commas; or None for
-            $TOCSIN_ENDPOINTS, else those of the credential file, else ./cluster.yaml.
+            $TOCSIN_ENDPOINTS, else those of the credential file, else the node of `tocsin dev`
+            in this directory, else ./cluster.yaml.
         credentials: path of a credential file, or "" for none. None means $TOCSIN_CREDENTIALS,
             unless the endpoints are a cluster file without `auth:`.
 
@@ -114,6 +116,8 @@ def resolve(
     path = os.environ.get(CREDENTIALS_VARIABLE) if credentials is None else credentials
     if endpoints is None:
         endpoints = os.environ.get(ENDPOINTS_VARIABLE) or None
+    if endpoints is None and credentials is None and not path:
+        path = dev_folder.find(only_if_running=Path(ENDPOINTS_FILE).is_file())
     if endpoints is None and path:
         file = CredentialFile(path)
         own = file.current()
@@ -166,7 +170,7 @@ def _default_file() -> Path:
         raise ConfigError(
             f"no cluster is configured: set ${CREDENTIALS_VARIABLE} to a credential file, set "
             f"${ENDPOINTS_VARIABLE} to host:port,host:port or to a cluster file, pass endpoints, "
-            f"or run in a directory that contains {ENDPOINTS_FILE}"
+            f"or run in a directory that contains {ENDPOINTS_FILE}; tocsin dev starts a local node"
         )
     return path
 

@@ -21,24 +21,27 @@ _JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z|(manual|after|event)-.+")
 
 
+def may_be_job(name: str) -> bool:
+    """Whether `resolve_run` has to ask the cluster about this name."""
+    return is_job(name) or bool(_JOB_PART.fullmatch(name.partition("/")[2]))
+
+
 def resolve_run(client: Client, name: str, *, stale: bool = False) -> str:
     """A run's name unchanged, or the name of a job's newest run.
 
     Raises:
         NotFound: there is no such job, or it has no runs.
     """
-    if not is_job(name):
-        _, _, rest = name.partition("/")
-        if not _JOB_PART.fullmatch(rest):
-            return name
-        if _RUN_PART.fullmatch(rest):  # ops/manual-backup could be either
+    if not may_be_job(name):
+        return name
+    if _RUN_PART.fullmatch(name.partition("/")[2]):  # ops/manual-backup could be either
+        try:
+            return client.get_run(name, stale_ok=stale).name
+        except (NotAllowed, NotFound) as error:
             try:
-                return client.get_run(name, stale_ok=stale).name
-            except (NotAllowed, NotFound) as error:
-                try:
-                    client.get_job(name, stale_ok=stale)
-                except (NotAllowed, NotFound):
-                    raise error from None
+                client.get_job(name, stale_ok=stale)
+            except (NotAllowed, NotFound):
+                raise error from None
     job = parent_of(name)
     for run in client.list_runs(job, stale_ok=stale):
         return run.name

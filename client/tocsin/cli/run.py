@@ -16,7 +16,7 @@ import click
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_exists, is_job, parent_of, resolve_run
+from tocsin.cli._names import check_exists, is_job, may_be_job, parent_of, resolve_run
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
@@ -323,12 +323,13 @@ def wait(
     Examples:
       tocsin run wait hello/20261129T070000Z --timeout 5m && echo done
     """
-    began = time.monotonic()
-    limit_s = settings.timeout_s if timeout is None else max(timeout.total_seconds(), READ_WITHIN_S)
-    with replace(settings, timeout_s=limit_s).client() as client:
-        name = resolve_run(client, name)
-    if timeout is not None:
-        timeout = max(timedelta(), timeout - timedelta(seconds=int(time.monotonic() - began)))
+    if may_be_job(name):
+        began = time.monotonic()
+        limit_s = settings.timeout_s if timeout is None else timeout.total_seconds()
+        with replace(settings, timeout_s=max(limit_s, READ_WITHIN_S)).client() as client:
+            name = resolve_run(client, name)
+        if timeout is not None:
+            timeout = max(timedelta(), timeout - timedelta(seconds=time.monotonic() - began))
     with settings.client() as client:
         ended = wait_for(settings, client, name, timeout)
     _output.show_object(
