@@ -187,7 +187,17 @@ def test_get_and_list(tocsin: Tocsin, client: FakeClient) -> None:
         ),
     }
     listed = tocsin("job", "list").stdout.splitlines()
-    assert listed[0].split() == ["JOB", "SCHEDULE", "NEXT", "ACTIVE", "HANDLER", "QUEUE"]
+    assert listed[0].split() == [
+        "JOB",
+        "SCHEDULE",
+        "RESULT",
+        "LAST",
+        "RUN",
+        "NEXT",
+        "ACTIVE",
+        "HANDLER",
+        "QUEUE",
+    ]
     assert listed[1].split()[:5] == ["a/one", "every", "5s", "2026-11-29", "12:00:00Z"]
     assert "0 9 * * 1 Asia/Tokyo" in listed[2]
     assert "paused" in listed[2]

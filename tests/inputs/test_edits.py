@@ -117,14 +117,14 @@ def test_edit_stores_the_file_or_keeps_it(run, client, monkeypatch, tmp_path):
 def test_last_result_and_retry_with_the_current_definition(run, client, which):
     run("job create pay/a --handler old")
     run("run get pay/a", code=3)
-    client.trigger("pay/a")
-    name = client.trigger("pay/a").name
+    client.trigger("pay/a", request_id="1")
+    name = client.trigger("pay/a", request_id="2").name
     assert client.get_job("pay/a").last_run_state is None
     run("job update pay/a --handler new --queue other")
     for option, handler in (("", "old"), ("--current", "new")):
         client.cancel_runs([name])
         assert "CANCELLED" in run("job list").stdout
-        assert run("run wait pay/a -o name", code=11).stdout.strip() == name
+        assert run("run wait pay/a --timeout 5s -o name", code=11).stdout.strip() == name
         run(f"run retry {which.format(run=name)} {option}")
         assert client.get_run(name).handler == handler
 

@@ -29,9 +29,8 @@ from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
-from tocsin._transport import discovery
+from tocsin._transport import dev_folder, discovery
 from tocsin._transport import retry as _retry
-from tocsin._transport import dev_folder
 from tocsin._transport.credentials import SERVER_NAME, CredentialFile
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin._transport.forks import Forks
