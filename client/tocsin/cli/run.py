@@ -420,7 +420,6 @@ def cancel(
 
 @run.command(short_help="Retry failed or cancelled runs.")
 @_NAMES
-@click.option("--current", is_flag=True, help="Use the job's current definition.")
 @_wide_options
 @global_options
 @pass_settings
@@ -461,7 +460,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
-        results = client.retry_runs(names, current_definition=wide["current"])
+        results = client.retry_runs(names)
     _show_results(ctx, settings, results, done="requeued")
 
 
