@@ -447,7 +447,6 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             lambda client, **options: client.retry_matching(
                 wide["filter_"],
                 parent_of(wide["job"]),
-                current_definition=wide["current"],
                 **options,
             ),
             parent=parent_of(wide["job"]),
