@@ -72,11 +72,11 @@ def test_a_node_that_answers_and_is_not_linked_to_the_leader_counts_for_no_quoru
 
 
 def test_only_the_current_voters_are_counted(tocsin: Tocsin, client: FakeClient) -> None:
-    _, voter, learner = make_status("n2", "n2").members
-    changed = {"members": (voter, replace(learner, learner=True)), "membership_index": 9}
-    client.statuses = {node: replace(make_status(node, "n2"), **changed) for node in ("n2", "n3")}
+    learner, voter, _ = make_status("n2", "n2").members
+    changed = {"members": (replace(learner, learner=True), voter), "membership_index": 9}
+    client.statuses = {node: replace(make_status(node, "n2"), **changed) for node in ("n1", "n2")}
     shown = json.loads(tocsin("cluster", "status", "-o", "json").stdout)
-    assert [node["id"] for node in shown["nodes"]] == ["n2", "n3"]
+    assert [node["id"] for node in shown["nodes"]] == ["n1", "n2"]
     assert (shown["nodesUp"], shown["nodesNeeded"]) == (1, 1)
 
 

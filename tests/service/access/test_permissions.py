@@ -14,7 +14,7 @@ ROLES = ("viewer:red", "operator:red", "editor:red", "worker:red", "monitor", "b
 ALLOWED = {
     method: roles
     for roles, methods in {
-        ROLES: "WhoAmI GetStatus OpenSession CloseSession",
+        ROLES: "WhoAmI GetStatus ListEndpoints OpenSession CloseSession",
         ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar""",
         ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
@@ -24,11 +24,11 @@ ALLOWED = {
         ("worker:red",): "Session AdvanceFence",
         ROLES[:4]: "GetFence",
         ROLES[:5]: "ListWorkers ListQueues GetQueue",
-        ("monitor",): "GetTzdata",
+        ("monitor",): "GetTzdata ListMembers",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             TrustClock PreviewTzdata ApplyTzdata ApplyAccess ListAccess PlanAccess RevokeToken
-            ListAccessEvents""",
+            ListAccessEvents AddMember RemoveMember""",
     }.items()
     for method in methods.split()
 }
