@@ -24,7 +24,7 @@ ALLOWED = {
         ("worker:red",): "Session AdvanceFence",
         ROLES[:4]: "GetFence",
         ROLES[:5]: "ListWorkers ListQueues GetQueue",
-        ("monitor",): "GetTzdata ListMembers",
+        ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             TrustClock PreviewTzdata ApplyTzdata ApplyAccess ListAccess PlanAccess RevokeToken
