@@ -35,6 +35,7 @@ EXIT_CODES = {
 # Name, module under tocsin.cli, attribute, and the line that `tocsin --help` shows: kept here so
 # that help and completion import none of them.
 _COMMANDS = {
+    "dev": ("dev", "Run a local node with workers and the dashboard."),
     "job": ("job", "Create, inspect and control jobs."),
     "calendar": ("calendar", "Manage calendars of times when jobs must not run."),
     "run": ("run", "List, watch, wait for, cancel and retry runs."),
@@ -105,14 +106,13 @@ def cli() -> None:
     """Tocsin: a distributed cron that runs jobs late rather than never.
 
     Commands find the cluster from --config or --endpoints, then $TOCSIN_ENDPOINTS, then the
-    credential file (--credentials or $TOCSIN_CREDENTIALS), then ./cluster.yaml. The options below
-    work before or after the command name.
+    credential file (--credentials or $TOCSIN_CREDENTIALS), then `tocsin dev` in this directory,
+    then ./cluster.yaml. The options below work before or after the command name.
 
     \b
     Examples:
-      tocsin up -c cluster.yaml
+      tocsin dev
       tocsin job create hello --every 5s --command 'echo hi'
-      tocsin worker shell
       tocsin run watch
     """
 

@@ -420,6 +420,7 @@ def cancel(
 
 @run.command(short_help="Retry failed or cancelled runs.")
 @_NAMES
+@click.option("--current", is_flag=True, help="Use the job's current definition.")
 @_wide_options
 @global_options
 @pass_settings
@@ -447,6 +448,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             lambda client, **options: client.retry_matching(
                 wide["filter_"],
                 parent_of(wide["job"]),
+                current_definition=wide["current"],
                 **options,
             ),
             parent=parent_of(wide["job"]),
@@ -459,7 +461,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
-        results = client.retry_runs(names)
+        results = client.retry_runs(names, current_definition=wide["current"])
     _show_results(ctx, settings, results, done="requeued")
 
 

@@ -111,6 +111,30 @@ class Client:
             self._async.apply_job(wanted, request_id=request_id, validate_only=validate_only)
         )
 
+    def update_job(
+        self,
+        name: str,
+        *,
+        handler: str | None = None,
+        schedule: Schedule | Sequence[Schedule] | None = None,
+        cron: str | None = None,
+        args: Mapping[str, Any] | None = None,
+        validate_only: bool = False,
+        **fields: Unpack[JobFields],
+    ) -> Applied:
+        """As AsyncClient.update_job."""
+        return self._portal.run(
+            self._async.update_job(
+                name,
+                handler=handler,
+                schedule=schedule,
+                cron=cron,
+                args=args,
+                validate_only=validate_only,
+                **fields,
+            )
+        )
+
     def apply_jobs(self, jobs: Iterable[Job], *, request_id: str | None = None) -> list[JobResult]:
         """As AsyncClient.apply_jobs."""
         return self._portal.run(self._async.apply_jobs(jobs, request_id=request_id))
@@ -293,10 +317,18 @@ class Client:
         return self._portal.run(self._async.cancel_runs(names, reason, request_id=request_id))
 
     def retry_runs(
-        self, names: Sequence[str], *, request_id: str | None = None
+        self,
+        names: Sequence[str],
+        *,
+        current_definition: bool = False,
+        request_id: str | None = None,
     ) -> list[ItemResult]:
         """As AsyncClient.retry_runs."""
-        return self._portal.run(self._async.retry_runs(names, request_id=request_id))
+        return self._portal.run(
+            self._async.retry_runs(
+                names, current_definition=current_definition, request_id=request_id
+            )
+        )
 
     def cancel_matching(
         self,
@@ -325,6 +357,7 @@ class Client:
         filter: str,
         parent: str = "",
         *,
+        current_definition: bool = False,
         validate_only: bool = False,
         progress: Progress | None = None,
         request_id: str | None = None,
@@ -334,6 +367,7 @@ class Client:
             self._async.retry_matching(
                 filter,
                 parent,
+                current_definition=current_definition,
                 validate_only=validate_only,
                 progress=progress,
                 request_id=request_id,
