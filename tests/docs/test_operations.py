@@ -141,6 +141,22 @@ async def test_a_live_drill_needs_only_the_documented_roles(cluster, client):
     assert [job async for job in client.list_jobs("canary")] == []
 
 
+async def test_an_address_is_changed_with_a_rolling_restart(cluster, client):
+    scratch, old = cluster.scratch, client.nodes["n2"].partition(":")[0] + ":"
+    new = old.replace("127.1.", "127.2.")
+    for file in (*scratch.folder.rglob("cluster.yaml"), *scratch.folder.rglob("*.cred")):
+        file.write_text(file.read_text().replace(old, new))
+    for node in HOSTS:
+        process = scratch.processes[node]
+        process.terminate()
+        assert process.wait(PATIENCE_S) == 0
+        scratch.start(node, process.args[1:])
+        await client.create_job(Job(name=f"restarted-{node}", handler="h"))
+    await until_all_accept(cluster, client)
+    moved = [each.id for each in await client.list_members() if each.raft_address.startswith(new)]
+    assert moved == ["n2"]
+
+
 async def test_a_cluster_is_rebuilt_from_one_survivor(cluster, client):
     extract = "cd a.example; " + block("operations/recovery.md", "backup extract")
     assert "in use" in cluster.shell(extract, code=1)

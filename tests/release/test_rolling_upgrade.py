@@ -75,8 +75,19 @@ async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, released,
             mixed.start_node(node_id, released=True)
         await client.create_job(Job(name="before", handler="h"))
         await client.backup(tmp_path / "before")
-        for node_id in nodes:
+
+        # n3 runs the new release, but is down when the cluster switches format.
+        for node_id in ("n1", "n3"):
             mixed.start_node(node_id, released=False)
+            await make_leader(mixed, client, node_id)
+        scratch.kill("n3")
+        mixed.start_node("n2", released=False)
+        await make_leader(mixed, client, "n1")
+        await until_schema(mixed, client, SCHEMA, ["n1", "n2"])
+        mixed.start_node("n3", released=True)
+        assert scratch.processes["n3"].wait(PATIENCE_S) != 0
+        assert f"schema {SCHEMA}" in scratch.tail("n3")
+        mixed.start_node("n3", released=False)
         await until_schema(mixed, client, SCHEMA, nodes)
         await client.create_job(Job(name="after", handler="h"))
         await client.backup(tmp_path / "after")

@@ -62,7 +62,7 @@ class Load:
         names, acked = sorted(run.name for run in runs), dict(map(str.split, self.lines("acked")))
         assert [name for name in names if "/load/" in name] == sorted(acked)
         assert sorted(self.lines("started")) == names
-        audits = {each.name: each async for each in self.client.audit_jobs()}
+        audits = {each.name: each for each in await self.client.audit_jobs()}
         assert audits["default/tick"].fault_count == 0
         assert audits["default/tick"].occurrence_count >= len(names) - len(acked) > 0
         gap = max(after - before for before, after in pairwise(map(float, acked.values())))
