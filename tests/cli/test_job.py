@@ -198,7 +198,7 @@ def test_get_and_list(tocsin: Tocsin, client: FakeClient) -> None:
         "HANDLER",
         "QUEUE",
     ]
-    assert listed[1].split()[:5] == ["a/one", "every", "5s", "2026-11-29", "12:00:00Z"]
+    assert listed[1].split()[:7] == ["a/one", "every", "5s", "-", "-", "2026-11-29", "12:00:00Z"]
     assert "0 9 * * 1 Asia/Tokyo" in listed[2]
     assert "paused" in listed[2]
     shown = tocsin("job", "get", "a/one").stdout

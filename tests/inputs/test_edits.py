@@ -74,6 +74,12 @@ def test_update_keeps_what_has_no_option_and_other_schedules(run, client):
     assert json.loads(job.payload).items() >= (json.loads(payload) | {"method": "PUT"}).items()
 
 
+def test_unsetting_what_is_not_set_changes_nothing(run):
+    run("job create a --handler h")
+    done = run("job update a --unset notify-job --unset exclude --unset label.x")
+    assert done.stdout == "no change to default/a\n"
+
+
 def test_create_update_lists_what_it_drops(run):
     run(CREATE)
     notes = run("job create a --cron @daily --command old --update").stderr

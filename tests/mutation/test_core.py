@@ -468,7 +468,7 @@ MUTATIONS = (
     Mutation(
         "retention drops a run that is active",
         run_store.retain,
-        "next(iter(own.done or own.failed))",
+        "next(iter(names))",
         "next(iter(own.runs))",
     ),
     Mutation(

@@ -54,6 +54,8 @@ class Patch:
         blank = Job(name="", handler="")
         for field in self._among(ATTRIBUTE_FIELDS):
             parent, _, name = field.attribute.rpartition(".")
+            if parent and getattr(job, parent) is None and field.key not in self._given:
+                continue
             default = NESTED[parent]() if parent else blank
             owner: Any = (getattr(job, parent) or default) if parent else job
             value = self._value(field, getattr(owner, name))
