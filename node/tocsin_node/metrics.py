@@ -30,6 +30,7 @@ from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgre
 from tocsin_node.core.store.state import State
 from tocsin_node.loop_monitor import StallCause
 from tocsin_node.metrics_http import MetricsServer, Protection
+from tocsin_node.probes import Probes
 from tocsin_node.replica import Changes, Replica
 
 REFRESH_S = 1.0
@@ -68,7 +69,7 @@ class Metrics:
         self._address = address
         self._load = load
         self._server: MetricsServer | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self._queues: set[str] = set()  # that are counted by name
         self.registry = registry = CollectorRegistry()
         self._runs = Counter(
@@ -179,9 +180,11 @@ class Metrics:
         Raises:
             OSError: the address is in use.
         """
-        self._server = MetricsServer(self._address, self.registry, protection)
+        probes = Probes(self._replica)
+        paths = {"/livez": probes.liveness, "/readyz": probes.readiness}
+        self._server = MetricsServer(self._address, self.registry, protection, paths)
         self.watch()
-        self._task = asyncio.get_running_loop().create_task(self._refresh_often())
+        self._tasks = [asyncio.create_task(each) for each in (self._refresh_often(), probes.run())]
 
     def watch(self) -> None:
         """Begins to count."""
@@ -192,9 +195,9 @@ class Metrics:
 
     async def stop(self) -> None:
         """Ends the thread; what was counted stays readable in `registry`."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._server is not None:
             await asyncio.to_thread(self._server.close)
 

@@ -233,6 +233,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def commit_index(self) -> int:
         return int(self._SyncObj__raftCommitIndex)
 
+    def leader_commit_index(self) -> int:
+        return max(self._SyncObj__leaderCommitIndex or 0, self.commit_index())
+
     def applied_index(self) -> int:
         return int(self._SyncObj__raftLastApplied)
 

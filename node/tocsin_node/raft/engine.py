@@ -540,6 +540,11 @@ class Engine:
         return 0 if self._core is None else self._core.commit_index()
 
     @property
+    def leader_commit_index(self) -> int:
+        """What a leader last announced as committed, which may be beyond this node's log."""
+        return 0 if self._core is None else self._core.leader_commit_index()
+
+    @property
     def applied_index(self) -> int:
         return 0 if self._core is None else self._core.applied_index()
 
