@@ -54,6 +54,9 @@ class Context:
         checkpoint: what an earlier attempt of the run saved last; empty: nothing.
         upstream_run: the run that this one comes after, or empty.
         event: what happened, for a run of a subscription; None for its test by a trigger.
+        trigger_traceparent: the W3C trace context of the run's trigger, or empty.
+        span_traceparent: that of the attempt's OpenTelemetry span, or empty.
+        tracestate: the vendor data that accompanies `traceparent`, or empty.
     """
 
     run: str
@@ -74,20 +77,25 @@ class Context:
     checkpoint: bytes = b""
     upstream_run: str = ""
     event: Event | None = None
+    trigger_traceparent: str = ""
+    span_traceparent: str = ""
+    tracestate: str = ""
     control: Control = field(repr=False)
 
     @property
     def trace_id(self) -> str:
-        """32 hex digits that all attempts of the run share, from its idempotency key."""
-        return _hex(self.idempotency_key, 16)
+        """32 hex digits that all attempts of the run share: the trigger's trace id, if any."""
+        return self.trigger_traceparent[3:35] or _hex(self.idempotency_key, 16)
 
     @property
     def traceparent(self) -> str:
         """The attempt as a span of W3C trace context, for calls that it makes.
 
-        The trace is the run's, the span is the attempt's; both follow from its names alone, so
-        other programs can tell them as well.
+        It names the attempt's OpenTelemetry span, or else the trigger's. Without either, the trace
+        id derives from the idempotency key and the span id from the fencing token.
         """
+        if recorded := self.span_traceparent or self.trigger_traceparent:
+            return recorded
         return f"00-{self.trace_id}-{_hex(f'{self.idempotency_key}@{self.fencing_token}', 8)}-01"
 
     def progress(self, done: float) -> None:

@@ -256,6 +256,8 @@ def http_headers(context: Context) -> dict[str, str]:
     }
     if context.nominal_time is not None:
         headers[NOMINAL_TIME_HEADER] = _shown(context.nominal_time)
+    if context.tracestate:
+        headers["tracestate"] = context.tracestate
     return headers
 
 

@@ -62,9 +62,13 @@ def encodable(context: click.Context, option: click.Parameter, value: Any) -> An
 
 
 def start_logging() -> None:
+    """Logs to stderr, and exports spans if the environment asks for it."""
+    from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
+
     logging.basicConfig(
         level=logging.INFO, stream=sys.stderr, format="%(asctime)s %(levelname)s %(message)s"
     )
+    spans.export_if_configured()
 
 
 def check_target(settings: Settings) -> None:

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Any, Unpack
 
 from tocsin import _convert
+from tocsin._tracing import propagation
 from tocsin._transport.retry import new_request_id
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
@@ -283,6 +284,8 @@ class JobCalls(RunCalls):
             payload_override=None if payload is None else _convert.to_payload(payload),
             request_id=request_id or new_request_id(),
         )
+        if trace := propagation.current():
+            request.traceparent, request.tracestate = trace
         run = await self._triggers.trigger(request, within=self.timeout)
         return AsyncTriggeredRun._read(run, self)
 

@@ -193,9 +193,11 @@ class _Line:
             if answer.done():
                 continue  # nobody waits any more
             payload = request.payload_override if request.HasField("payload_override") else None
-            message.triggers.add(
+            added = message.triggers.add(
                 name=request.name, payload_override=payload, request_id=request.request_id
             )
+            if request.traceparent:
+                added.traceparent, added.tracestate = request.traceparent, request.tracestate
             size_bytes += len(payload or b"")
             asked.append((request, answer))
         if not asked:

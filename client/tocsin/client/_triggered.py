@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from tocsin import _convert
+from tocsin._tracing import propagation
 from tocsin.client import _waiting
 from tocsin.errors import ApiError
 from tocsin.types import ItemResult, Run, Trigger
@@ -189,6 +190,7 @@ async def trigger_all(
 
 def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.TriggerJobsRequest]:
     batch, size_bytes = job_pb2.TriggerJobsRequest(request_id=request_id), 0
+    trace = propagation.current()
     for number, each in enumerate(triggers):
         payload = None if each.payload is None else _convert.to_payload(each.payload)
         own_bytes = len(payload or b"")
@@ -197,9 +199,11 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
         ):
             yield batch
             batch, size_bytes = job_pb2.TriggerJobsRequest(request_id=request_id), 0
-        batch.triggers.add(
+        added = batch.triggers.add(
             name=each.job, payload_override=payload, request_id=f"{request_id}-{number}"
         )
+        if trace:
+            added.traceparent, added.tracestate = trace
         size_bytes += own_bytes
     if batch.triggers:
         yield batch

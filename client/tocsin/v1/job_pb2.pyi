@@ -1135,22 +1135,30 @@ class TriggerJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    TRACEPARENT_FIELD_NUMBER: _builtins.int
+    TRACESTATE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Full name, or without its namespace that of `default`. Required."""
     payload_override: _builtins.bytes
     """In place of the job's payload; at most 256 KiB."""
     request_id: _builtins.str
     """Names the run: `manual-{request_id}`. Required."""
+    traceparent: _builtins.str
+    """W3C trace context for the run's attempts. Ignored if invalid, and in a repeated request."""
+    tracestate: _builtins.str
+    """Accompanies `traceparent`. Ignored if invalid or longer than 512 characters."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         payload_override: _builtins.bytes | None = ...,
         request_id: _builtins.str = ...,
+        traceparent: _builtins.str = ...,
+        tracestate: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
@@ -1883,22 +1891,30 @@ class TriggerJobsRequest(_message.Message):
         NAME_FIELD_NUMBER: _builtins.int
         PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
         REQUEST_ID_FIELD_NUMBER: _builtins.int
+        TRACEPARENT_FIELD_NUMBER: _builtins.int
+        TRACESTATE_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """See TriggerJobRequest."""
         payload_override: _builtins.bytes
         """See TriggerJobRequest."""
         request_id: _builtins.str
         """See TriggerJobRequest; default `{request_id of the call}-{place among the triggers, from 0}`."""
+        traceparent: _builtins.str
+        """See TriggerJobRequest."""
+        tracestate: _builtins.str
+        """See TriggerJobRequest."""
         def __init__(
             self,
             *,
             name: _builtins.str = ...,
             payload_override: _builtins.bytes | None = ...,
             request_id: _builtins.str = ...,
+            traceparent: _builtins.str = ...,
+            tracestate: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
         _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015

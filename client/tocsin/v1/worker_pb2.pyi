@@ -501,6 +501,8 @@ class Assignments(_message.Message):
         CHECKPOINT_FIELD_NUMBER: _builtins.int
         UPSTREAM_RUN_FIELD_NUMBER: _builtins.int
         EVENT_FIELD_NUMBER: _builtins.int
+        TRACEPARENT_FIELD_NUMBER: _builtins.int
+        TRACESTATE_FIELD_NUMBER: _builtins.int
         handler: _builtins.str
         """Name of the code to run."""
         queue: _builtins.str
@@ -519,6 +521,10 @@ class Assignments(_message.Message):
         """What an earlier attempt of the run saved last; empty: nothing."""
         upstream_run: _builtins.str
         """The run that this one comes after, or empty."""
+        traceparent: _builtins.str
+        """W3C trace context of the run's trigger, or empty."""
+        tracestate: _builtins.str
+        """Accompanies `traceparent`."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """Which attempt."""
@@ -571,10 +577,12 @@ class Assignments(_message.Message):
             checkpoint: _builtins.bytes = ...,
             upstream_run: _builtins.str = ...,
             event: _run_pb2.Event | None = ...,
+            traceparent: _builtins.str = ...,
+            tracestate: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "lease", b"lease", "lease_duration", b"lease_duration", "nominal_time", b"nominal_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "payload", b"payload", "queue", b"queue", "upstream_run", b"upstream_run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

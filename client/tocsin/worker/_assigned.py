@@ -23,6 +23,9 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "checkpoint": lambda item: item.checkpoint,
     "upstream_run": lambda item: item.upstream_run,
     "event": _convert.optional_event,
+    "trigger_traceparent": lambda item: item.traceparent,
+    "span_traceparent": lambda item: "",  # set when the span starts
+    "tracestate": lambda item: item.tracestate,
 }
 # The optional columns of a group that replace them.
 _COLUMNS = {

@@ -21,6 +21,7 @@ from typing import Any
 from tocsin import _convert
 from tocsin._convert.run import wire_details
 from tocsin._platform.clock import boottime
+from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, partly
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
@@ -176,6 +177,7 @@ class Host:
     ends: Handover[list[Ended]]
     logs: Uploader | None = None
     ended: list[Ended] = field(default_factory=list)
+    traced: bool = field(default_factory=spans.enabled)
 
     def tell(self) -> None:
         """On the loop of the async handlers."""
@@ -277,10 +279,10 @@ class Attempt(Control):
             if now - self._lease.received > START_WITHIN:
                 report = self._unstarted()
             elif handler.in_process:
-                result = self._in_process(handler)
+                result = self._traced(self._in_process, handler)
                 report = self._with_details(Item(lease=wire_lease(self._lease), result=result))
             else:
-                report = self._on_thread(handler)
+                report = self._traced(self._on_thread, handler)
         except BaseException as error:
             report = self.from_error(error)
         self._host.ends.add([(self._lease, report)])
@@ -290,8 +292,14 @@ class Attempt(Control):
         message = f"worker {self._host.worker_id} could not start a thread: {error}"
         self.end(self.failed(NO_THREAD, message, retryable=True))
 
-    def _on_thread(self, handler: Handler) -> bytes:
+    def _traced(self, run: Callable[[Handler, Context], bytes], handler: Handler) -> bytes:
         context = self.context()
+        if not self._host.traced:
+            return run(handler, context)
+        with spans.attempt_span(context):
+            return run(handler, context)
+
+    def _on_thread(self, handler: Handler, context: Context) -> bytes:
         call = self._call(handler, context)
         enter(context)  # the thread runner gives each call its own context variables
         context.check()
@@ -303,12 +311,12 @@ class Attempt(Control):
                 interrupt.close()
         return encoded_result(value, raw=handler.raw)
 
-    def _in_process(self, handler: Handler) -> bytes:
+    def _in_process(self, handler: Handler, context: Context) -> bytes:
         is_real = self._clock is boottime
         work = _process.Work(
             call=_ProcessCall(handler.name, handler.function, self._payload, handler.raw),
             failure=functools.partial(handler.retry.failure, attempt=self._lease.attempt),
-            context=self.context(),
+            context=context,
             interrupt=handler.interrupt,
             ends=self._timeout_time if is_real else None,
         )
@@ -330,11 +338,17 @@ class Attempt(Control):
         context = partly(self, self.name, self._terms.known)
         enter(context)  # the runner gives each call context variables of its own
         coroutine: Coroutine[Any, Any, Any]
-        if handler.takes_nothing and self._payload in _NO_ARGUMENTS:
+        if self._host.traced:
+            coroutine = self._traced_async(handler, context)
+        elif handler.takes_nothing and self._payload in _NO_ARGUMENTS:
             coroutine = handler.function(context)
         else:
             coroutine = self._call(handler, context)()
         return coroutine
+
+    async def _traced_async(self, handler: Handler, context: Context) -> Any:
+        with spans.attempt_span(context):
+            return await self._call(handler, context)()
 
     def waits(self, task: asyncio.Task[None]) -> None:
         """A stop cancels the task from now on; until now nothing else could run on this loop."""

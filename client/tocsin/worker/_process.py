@@ -33,6 +33,7 @@ from tocsin import errors
 from tocsin._platform.clock import boottime
 from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
+from tocsin._tracing import spans
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails
@@ -230,7 +231,7 @@ def _call(work: Work, pipe: Connection) -> None:
     interrupt = Interrupt(control) if work.interrupt else None
     try:
         try:
-            with context.entered():
+            with context.entered(), spans.continued(context):
                 context.check()
                 result = work.call(context)
         finally:

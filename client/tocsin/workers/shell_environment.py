@@ -103,6 +103,8 @@ def environment(context: Context, payload: ShellPayload, base: Mapping[str, str]
         TOCSIN_FENCING_TOKEN=str(context.fencing_token),
         TOCSIN_COVERS_COUNT=str(context.covers_count),
     )
+    if context.span_traceparent or context.trigger_traceparent:
+        env.update(TRACEPARENT=context.traceparent, TRACESTATE=context.tracestate)
     times = {
         "TOCSIN_NOMINAL_TIME": context.nominal_time,
         "TOCSIN_DUE_TIME": context.due_time,

@@ -178,6 +178,7 @@ class TriggerJob(Command, frozen=True, tag=7):
     request: RequestKey
     name: str
     payload: bytes | None
+    trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
 
 
 class Fire(Command, frozen=True, tag=8):

@@ -390,6 +390,7 @@ class Origin(Record, frozen=True):
     payload: bytes | None = None  # in place of the definition's
     upstream: str = ""  # the run that this one comes after
     event: Event | None = None  # what it tells of, as a run of a subscription
+    trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
 
 
 class RunProgress(Record, frozen=True):

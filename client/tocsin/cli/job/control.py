@@ -9,6 +9,7 @@ from datetime import timedelta
 import click
 
 from tocsin._specs.payload import check_own
+from tocsin._tracing import propagation
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import PAYLOAD
 from tocsin.cli._json import as_json
@@ -165,7 +166,8 @@ def trigger(
     with settings.client() as client:
         if payload is not None:
             check_own(client.get_job(name), payload)
-        run: Run = client.trigger(name, payload=payload, request_id=request_id)
+        with propagation.from_environment():
+            run: Run = client.trigger(name, payload=payload, request_id=request_id)
         if missing := missing_worker(client, run):
             _output.note(missing)
         if wait:

@@ -353,6 +353,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
             payload=command.payload,
         )
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
+    if command.trace is not None:
+        begins = replace(begins[0], trace=command.trace), begins[1]
     run = new_run(job, name, *begins)
     put_run(state, run)
     state.quotas.admit(name)

@@ -12,11 +12,13 @@ import logging
 from collections.abc import AsyncIterable, Iterable, Sequence
 from typing import Any
 
+from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
+from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
@@ -234,7 +236,12 @@ class Triggers(ServiceBase):
         context.caller.require(Role.OPERATOR, namespace)
         if payload is not None:
             context.caller.require(Role.EDITOR, namespace, "to override a payload")
-        return commands.TriggerJob(key, name, payload)
+        if not trigger.traceparent:
+            return commands.TriggerJob(key, name, payload)
+        # Not part of the key: a retry may come from another span.
+        trace = propagation.validated(trigger.traceparent, trigger.tracestate)
+        command = commands.TriggerJob(key, name, payload, trace=trace)
+        return for_schema(command, self._replica.state.schema)
 
     def _made(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
         if isinstance(result, Rejected):

@@ -96,6 +96,7 @@ def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
         origin.covers_count,
         origin.upstream,
         origin.event,
+        origin.trace,
     )
 
 
@@ -120,4 +121,6 @@ def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Ass
     _convert.put_time(common.covers_to_time, origin.covers_to_ms)
     if origin.event is not None:
         _convert.event(common.event, origin.event)
+    if origin.trace is not None:
+        common.traceparent, common.tracestate = origin.trace
     return common

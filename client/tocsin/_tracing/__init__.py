@@ -1,0 +1,1 @@
+"""Carries trace context from triggers to attempts. OpenTelemetry is optional throughout."""
