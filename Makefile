@@ -30,7 +30,7 @@ FAST_TESTS := admission cli client clock config core crontab inputs leader plann
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
 	$(BIN)/python -m pytest $(addprefix tests/,$(FAST_TESTS)) -q $(SIDE_BY_SIDE) $(ARGS)
 
-test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root, iproute2, haproxy
+test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/run
 	rm -rf build/hosts .tools/hosts
 	$(BIN)/python -m hatchling build --target wheel --directory build/hosts
 	$(PYTHON) -m venv --without-pip .tools/hosts
@@ -41,7 +41,7 @@ test-hosts: .venv/.installed ## test the wheel on hosts that are network namespa
 test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP API; SEED=2 EXAMPLES=100 for more
 	$(BIN)/python -m pytest tests/openapi $(ARGS)
 
-test-system: .venv/.installed ## run the tests that need PostgreSQL or root
+test-system: .venv/.installed ## run the tests that need root or the packages in .ci/run
 	$(BIN)/python -m pytest tests/system $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each

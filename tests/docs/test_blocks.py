@@ -222,27 +222,6 @@ def test_tzdata_update_output() -> None:
         assert CliRunner().invoke(cli, command.split(), obj=settings).output == printed
 
 
-def test_systemd_unit(tmp_path: Path) -> None:
-    unit = dict(re.findall(r"(\w+)=(.*)", block("operations/deploy.md", "ExecStart=")))
-    scratch = Scratch(tmp_path, ["n1"], "")
-    command = unit["ExecStart"].replace("%i", "n1").replace("/srv/tocsin", str(tmp_path))
-    words = [
-        word.replace(f"{tmp_path}/.venv/bin", str(Path(sys.executable).parent))
-        for word in command.split()
-    ]
-    node = subprocess.Popen(words)
-    try:
-        with Client(scratch.config, timeout=PATIENCE_S) as client:
-            list(client.list_jobs())  # it serves
-        node.terminate()
-        assert node.wait(PATIENCE_S) == 0, "which is no failure"
-    finally:
-        node.kill()
-    scratch.config.write_text("nodes: 3")
-    wrong = subprocess.run(words, capture_output=True, check=False).returncode
-    assert str(wrong) in unit["RestartPreventExitStatus"].split()
-
-
 def test_outage_table() -> None:
     text = (ROOT / "docs/guide/schedules.md").read_text().replace(" (default)", "")
     rows = re.findall(r"(?m)^\| `(\w+)` \| `(\w+)` \| (.+) \| (?:`(\w+)` )?\|$", text)

@@ -1,0 +1,23 @@
+# From the repository root: docker build -f deploy/Dockerfile -t tocsin:local .
+FROM python:3.11-slim-bookworm AS build
+WORKDIR /src
+COPY pyproject.toml requirements.lock README.md LICENSE ./
+COPY client client
+COPY node node
+RUN python3 -m venv /opt/tocsin \
+ && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,notify,otel]'
+
+FROM python:3.11-slim-bookworm
+# Group 0 owns the data directory, so that the container can run with any user id.
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends curl tini \
+ && rm -rf /var/lib/apt/lists/* \
+ && useradd --uid 10001 --create-home tocsin \
+ && install -d -o tocsin -g 0 -m 0770 /var/lib/tocsin
+COPY --from=build /opt/tocsin /opt/tocsin
+ENV PATH=/opt/tocsin/bin:$PATH
+USER 10001
+EXPOSE 7101 7102 7103 7104
+# tini reaps the background processes that shell jobs leave behind.
+ENTRYPOINT ["tini", "--", "tocsin"]
+CMD ["--help"]

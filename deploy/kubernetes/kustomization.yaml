@@ -1,0 +1,8 @@
+# Set-up: docs/operations/containers.md
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: tocsin
+resources: [nodes.yaml, worker.yaml]
+images:
+  # Set these to the image that you built from deploy/Dockerfile and pushed.
+  - {name: tocsin, newName: registry.example/tocsin, newTag: local}

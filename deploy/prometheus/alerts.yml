@@ -1,0 +1,89 @@
+groups:
+  - name: tocsin
+    rules:
+      - alert: TocsinNoLeader
+        expr: count by (job) (up{job=~"tocsin.*"}) unless max by (job) (tocsin_raft_is_leader) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No reachable node is the leader"
+          description: No runs start without one. Bring back a majority of the nodes.
+      - alert: TocsinClockUnknown
+        expr: min by (job) (tocsin_clock_known) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The leader does not know the time"
+          description: No jobs fire. Check time synchronization on the nodes.
+      - alert: TocsinNodeDown
+        expr: up{job=~"tocsin.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: Check the node, and the target's error in Prometheus.
+      - alert: TocsinNotScraped
+        expr: absent(up{job=~"tocsin.*"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no Tocsin targets"
+          description: Check service discovery, and that the job name starts with tocsin.
+      - alert: TocsinAlarm
+        expr: max by (job, kind) (tocsin_alarms) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has a {{ $labels.kind }} alarm"
+          description: tocsin cluster status describes it.
+      - alert: TocsinFrequentElections
+        expr: max by (job) (increase(tocsin_raft_leader_changes_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader keeps changing"
+          description: Check the network, the disks and event-loop stalls.
+      - alert: TocsinCertificateExpiring
+        expr: tocsin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          description: Run tocsin certs renew.
+      - alert: TocsinStorageNearLimit
+        expr: max by (job, kind) (tocsin_stored_bytes{kind!="outputs"} / (tocsin_stored_bytes_limit > 0)) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stored {{ $labels.kind }} exceed 90% of their limit"
+          description: New ones are rejected at the limit. Raise it in cluster.yaml.
+      - alert: TocsinInternalError
+        expr: delta(tocsin_internal_errors[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had an internal error"
+          description: Report it as a bug, with the node's log.
+      - alert: TocsinRunsWaiting
+        expr: max by (job) (tocsin_oldest_due_age_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A run has waited over 5 minutes for a worker"
+          description: See tocsin queue list.
+      - alert: TocsinJobAlert
+        expr: max by (job) (tocsin_alerts) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job has not succeeded in time or cannot be planned"
+          description: See tocsin job list --filter alert=true.
+      - alert: TocsinRunsFailed
+        expr: sum by (job, queue) (increase(tocsin_runs_total{outcome="failed"}[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.queue }} has new dead letters"
+          description: See tocsin job list --filter dead_letters=true.
+      - alert: TocsinNotificationsDropped
+        expr: max by (job) (tocsin_dropped_events) > max by (job) (tocsin_dropped_events offset 15m)
+        labels: {severity: warning}
+        annotations:
+          summary: "Notifications were dropped"
+          description: Check the notification workers and their destinations.

@@ -1,0 +1,18 @@
+# Paths are relative to this file. Set-up: docs/operations/monitoring.md
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  # One job per cluster. The alerts and the dashboard expect its name to start with "tocsin".
+  - job_name: tocsin
+    scheme: https
+    tls_config:
+      ca_file: ca.crt
+      server_name: node.tocsin.invalid # in every node's certificate, so any address works
+    authorization:
+      credentials_file: prometheus.token
+    static_configs:
+      - targets: ["a.example:7103", "b.example:7103", "c.example:7103"]
