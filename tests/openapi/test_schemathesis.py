@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+from tests.support.access import RPCS
 from tests.support.web_cluster import web_cluster
 
 SCHEMATHESIS = Path(__file__).parents[2] / ".tools/schemathesis/bin/schemathesis"
@@ -22,14 +23,20 @@ def before_call(context, case, kwargs):
     if isinstance(case.body, dict) and zlib.crc32(ascii(case.body).encode()) % 4:
         for field in ("requestId", "pageToken", "parent", "filter"):
             case.body.pop(field, None)
-        for part in (case.body, case.body.get("job"), case.body.get("calendar")):
-            if isinstance(part, dict) and "name" in part:
-                part["name"] = "job/manual-1" if "RunService" in case.path else "job"
+        service, method = case.path.split("/")[2:]
+        if method in NAMED:
+            case.body["name"] = "job/manual-1" if service == "RunService" else "job"
+        if isinstance(case.body.get("job"), dict):
+            case.body["job"].update(name="other", handler="h", queue="default")
+        if isinstance(case.body.get("calendar"), dict):
+            case.body["calendar"]["name"] = "job"
 """
 
 
 async def test_no_request_causes_a_server_error_or_an_undocumented_response(tmp_path):
-    (tmp_path / "hooks.py").write_text(HOOKS)
+    named = [name for name, rpc in RPCS.items() if "name" in rpc.input_type.fields_by_name]
+    named.remove("DeleteJob")
+    (tmp_path / "hooks.py").write_text(f"NAMED = {named}{HOOKS}")
     async with web_cluster(tmp_path, secured=True) as site:
         await site.teams.root.create("default/job", schedules=[{"cron": "0 3 * * *"}])
         await site.teams.root.trigger("job", request_id="1")

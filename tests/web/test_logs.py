@@ -152,3 +152,17 @@ async def test_a_web_process_without_a_node_relays_logs_over_verified_tls(site):
                 await post(ca="")
             assert await post(ca=own.ca().decode()) == 2
     assert await site.read(RUN) == b"relayed"
+
+
+async def test_the_stores_follow_membership_changes(site):
+    root, before = site.teams.root, site.config.web_urls()
+    addresses = {listener: free_address() for listener in ("raft", "api", "web")}
+    await append(site, 0, b"before ")
+    await root.call("AddMember", node_id="n4", addresses=addresses)
+    assert dict((await root.call("LocateLog")).stores) == before | {
+        "n4": f"http://{addresses['web']}"
+    }
+    await append(site, 7, b"after", node="n2")
+    assert await site.read(RUN) == b"before after"
+    await root.call("RemoveMember", node_id="n4")
+    assert dict((await root.call("LocateLog")).stores) == before
