@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import functools
 import hashlib
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -213,7 +212,7 @@ class ClusterLogs:
 
     async def _check(self, token: str, at: Position) -> LocateLogResponse:
         """Asks a node whether the caller may write this chunk, or read at this position."""
-        write, now = isinstance(at, Chunk), time.monotonic()
+        write, now = isinstance(at, Chunk), asyncio.get_running_loop().time()
         key = (token, at.run, at.fencing_token, write)
         if key in self._checks and now < self._checks[key][0]:
             return self._checks[key][1]

@@ -16,7 +16,6 @@ import os
 import re
 import shutil
 import threading
-import time
 from collections import OrderedDict
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +24,7 @@ import msgspec
 
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 from tocsin.errors import InvalidArgument, NotAllowed, Unavailable
+from tocsin_node.clock.clocks import HostClock
 
 ABOVE_RAFT_MARGIN_BYTES = 1024**3
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
@@ -61,6 +61,7 @@ class Store:
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
         self._folder = folder
+        self._clock = HostClock()  # file times are the host's, not the cluster's
         self._free_min = raft_margin_bytes + ABOVE_RAFT_MARGIN_BYTES
         self._limits = limits or Limits()
         self._lock = threading.Lock()
@@ -100,7 +101,7 @@ class Store:
                     elif stat.st_size:
                         found.segments.append((int(entry.name), int(entry.name) + stat.st_size))
         found.segments.sort()
-        found.idle_s = time.time() - max(times) if times else None
+        found.idle_s = self._clock.wall_ms() / 1000 - max(times) if times else None
         return found
 
     def read(self, key: str, offset: int) -> bytes:
@@ -177,7 +178,9 @@ class Store:
             _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
         ):
             held = self.holding(key)
-            found.append((time.time() - (held.idle_s or 0.0), key, _disk_bytes(held)))
+            found.append(
+                (self._clock.wall_ms() / 1000 - (held.idle_s or 0.0), key, _disk_bytes(held))
+            )
         self._sizes = OrderedDict((key, size) for _, key, size in sorted(found))
         self._total, self._is_loaded = sum(self._sizes.values()), True
 
