@@ -22,6 +22,7 @@ from tocsin._runlog import CHUNK_BYTES
 from tocsin._transport.web import WebClient
 from tocsin.errors import ApiError, NotAllowed, NotFound, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
+from tocsin_node.clock.clocks import HostClock
 from tocsin_node.runlogs.store import Holding, Store
 
 COPIES = 2
@@ -77,6 +78,7 @@ class ClusterLogs:
         self, locate: Locate, ca: Callable[[], str], node_id: str | None, store: Store | None
     ) -> None:
         self._locate = locate
+        self._clock = HostClock()
         self._ca = ca
         self._node_id = node_id
         self._store = store
@@ -212,7 +214,7 @@ class ClusterLogs:
 
     async def _check(self, token: str, at: Position) -> LocateLogResponse:
         """Asks a node whether the caller may write this chunk, or read at this position."""
-        write, now = isinstance(at, Chunk), asyncio.get_running_loop().time()
+        write, now = isinstance(at, Chunk), self._clock.elapsed_ms() / 1000
         key = (token, at.run, at.fencing_token, write)
         if key in self._checks and now < self._checks[key][0]:
             return self._checks[key][1]
