@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),2) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast test-system test-hosts test-openapi mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast test-system test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs check-docs proto proto-released bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,7 +24,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/browser --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
@@ -40,6 +40,9 @@ test-hosts: .venv/.installed ## test the wheel on hosts that are network namespa
 
 test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP API; SEED=2 EXAMPLES=100 for more
 	$(BIN)/python -m pytest tests/openapi $(ARGS)
+
+test-browser: .tools/browser/.installed ## test the dashboard in a browser; needs chromium and npm
+	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m pytest tests/browser $(ARGS)
 
 test-system: .venv/.installed ## run the tests that need root or the packages in .ci/run
 	$(BIN)/python -m pytest tests/system $(ARGS)
@@ -142,6 +145,13 @@ clean: ## remove what make made: environments, caches, build output
 	cp $^ $(@D)
 	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund \
 	  || echo "npm could not install them: the test in another language is skipped" >&2; fi
+	@touch $@
+
+.tools/browser/.installed: .venv/.installed $(addprefix tests/browser/,package.json package-lock.json requirements.lock)
+	rm -rf $(@D)
+	$(BIN)/python $(PIP_INSTALL) --target $(@D)/python -r tests/browser/requirements.lock
+	cp tests/browser/package*.json $(@D)
+	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund
 	@touch $@
 
 # What the benchmarks compare with; what cannot be installed is told as missing.

@@ -32,6 +32,13 @@ AGED_BATCH = 20
 
 
 def main() -> None:
+    options = parse_options(sys.argv[1:])
+    settings = f"limits: {{runs_per_job: {options.firings - 1}}}\n" if options.firings > 1 else ""
+    found = _cluster.run("mixed", options, measure, settings)
+    sys.exit(any(found[fault] for fault in FAULTS))
+
+
+def parse_options(arguments: list[str]) -> argparse.Namespace:
     shape = {name: getattr(Workload, name) for name in ("namespaces", "queues", "handlers", "seed")}
     parser = _cluster.parser(__doc__, jobs=10_000, **shape)
     add = parser.add_argument
@@ -43,7 +50,7 @@ def main() -> None:
     add("--firings", type=int, default=1, help="measure the last of these, with history full")
     add("--kill-leader", action="store_true", help="kill -9 it after a third of the runs")
     add("--margin", type=float, default=1.5, help="time for storing jobs, over the estimate")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     try:
         traits = parse_mix(options.mix)
     except ValueError as error:
@@ -56,9 +63,7 @@ def main() -> None:
     options.slots = options.slots or (
         240 if "fleet" in traits else 400 if "sync" in traits else 4_000
     )
-    settings = f"limits: {{runs_per_job: {options.firings - 1}}}\n" if options.firings > 1 else ""
-    found = _cluster.run("mixed", options, measure, settings)
-    sys.exit(any(found[fault] for fault in FAULTS))
+    return options
 
 
 def run_once(*flags: str) -> dict[str, Any]:

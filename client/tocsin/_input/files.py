@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import os
 import re
 import sys
 from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -38,8 +40,23 @@ def source_name(name: str | Path) -> str:
     return "stdin" if name == "-" else str(name)
 
 
+_may_read = ContextVar("may_read", default=True)
+
+
+@contextlib.contextmanager
+def no_file_access() -> Iterator[None]:
+    """Makes every read fail, for parsing text that a remote user sent."""
+    previous = _may_read.set(False)
+    try:
+        yield
+    finally:
+        _may_read.reset(previous)
+
+
 def read_bytes(name: str | Path, kind: str, limit: int = FILE_BYTES_MAX) -> bytes:
     """Reads a file, or stdin for the string `-`. `kind` is a phrase such as "a crontab"."""
+    if not _may_read.get():
+        raise FileError(name, "files cannot be used here; enter the content itself")
     try:
         if name == "-":
             content = sys.stdin.buffer.read(limit + 1)

@@ -14,6 +14,7 @@ from tocsin.v1 import (
     fence_pb2_grpc,
     job_pb2_grpc,
     log_pb2_grpc,
+    overview_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
     worker_pb2_grpc,
@@ -33,6 +34,7 @@ def register_services(services: Services, server: grpc.aio.Server) -> None:
         (calendar_pb2_grpc.add_CalendarServiceServicer_to_server, services.calendars),
         (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
         (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
+        (overview_pb2_grpc.add_OverviewServiceServicer_to_server, services.overview),
     )
     for add, service in registrations:
         add(service, server)

@@ -136,7 +136,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     elif stored.template.exclusions or state.wide_active:
         proto.exclusion_note = note_of(state, stored)
     proto.occurrence_run_count = stored.run_count
-    if (last := _last_finished(state, stored.name)) is not None:
+    if (last := last_finished(state, stored.name)) is not None:
         proto.last_run, proto.last_run_state = last.name, RUN_STATE[last.state]
         put_time(proto.last_run_time, last.end_time_ms)
     proto.dead_letter_count = len(state.failed.get(stored.name, ()))
@@ -149,7 +149,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     return proto
 
 
-def _last_finished(state: State, name: str) -> Run | None:
+def last_finished(state: State, name: str) -> Run | None:
     own = state.run_indexes.get(name)
     if own is None:
         return None

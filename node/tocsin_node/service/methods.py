@@ -90,6 +90,18 @@ _ROWS = (
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.OPERATOR, Role.WORKER),
     ),
+    Method(
+        "OverviewService/GetOverview", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+    ),
+    Method(
+        "OverviewService/GetForecast", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+    ),
+    Method(
+        "OverviewService/SearchJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+    ),
+    Method(
+        "OverviewService/GetTimeline", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
+    ),
     Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
     Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
     Method(

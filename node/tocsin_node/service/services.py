@@ -10,6 +10,7 @@ from tocsin_node.service.calendars import CalendarService
 from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
 from tocsin_node.service.jobs.service import JobService
+from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.queues import QueueService
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs import RunService
@@ -33,6 +34,7 @@ class Services:
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,
         )
+        self.overview = OverviewService(replica, slices, self.jobs.names)
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
         self.access = AccessService(replica, slices)
@@ -51,4 +53,5 @@ class Services:
     async def close(self) -> None:
         """Ends trigger streams and watches, which would otherwise delay shutdown."""
         self.jobs.close()
+        self.overview.close()
         await self.runs.close()

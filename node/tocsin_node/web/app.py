@@ -17,6 +17,8 @@ from tocsin_node.web import api, logs, pages, sessions
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
 from tocsin_node.web.guards import Guards
+from tocsin_node.web.pages.frame import Quorum, error_page
+from tocsin_node.web.pages.view import View
 from tocsin_node.web.settings import Settings
 
 
@@ -36,6 +38,7 @@ def create_app(settings: Settings) -> Starlette:
     app.state.settings = settings
     app.state.backend = Backend(settings)
     app.state.links = sessions.LoginLinks()
+    app.state.quorum = Quorum()
     return app
 
 
@@ -51,4 +54,6 @@ async def _health(request: Request) -> Response:
 
 async def _failed(request: Request, error: Exception) -> Response:
     assert isinstance(error, ApiError | HTTPException)
+    if request.headers.get("accept", "").startswith("text/html"):
+        return error_page(View(request), error)
     return error_response(error)

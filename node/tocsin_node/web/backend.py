@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import functools
 import random
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, cast
@@ -24,6 +25,7 @@ from tocsin_node.web.settings import Settings
 
 CALLS_MAX = 16
 TIMEOUT_S = 10.0
+DISCOVER_EVERY_S = 10.0
 
 _token: ContextVar[str] = ContextVar("token")
 
@@ -38,18 +40,26 @@ class Backend:
 
     @property
     def nodes(self) -> dict[str, str]:
-        return self._leader.nodes
+        return self._leader.members()
 
     async def call(
-        self, token: str, request: Message, *, within: float = TIMEOUT_S, node: str | None = None
+        self,
+        token: str,
+        request: Message,
+        *,
+        within: float = TIMEOUT_S,
+        node: str | None = None,
+        follower: bool = False,
     ) -> Any:
-        """Makes a unary call, with retries. A request with `stale_ok` goes to a follower."""
-        stale_ok = node is None and getattr(request, "stale_ok", False)
+        """Makes a unary call, with retries. `follower` or `stale_ok` sends it to a follower."""
+        stale_ok = node is None and getattr(request, "stale_ok", follower)
         pool = self._followers if stale_ok else self._leader
         async with self._slot():
             with _acting_as(token):
                 method = _method(request.DESCRIPTOR)
-                return await pool.call(method, request, within=within, node=node)
+                response = await pool.call(method, request, within=within, node=node)
+                await pool.follow_members()
+                return response
 
     async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any, None]:
         """Reads a watch, reopening it with `request()` when it breaks.
@@ -91,6 +101,16 @@ class _SharedPool(Pool):
         self.tells = False
         self._read_ca = settings.ca
         self._ca = settings.ca() if settings.ca else None
+        self._discover_at = time.monotonic() + DISCOVER_EVERY_S
+
+    def members(self) -> dict[str, str]:
+        return {node: address for node, address in self.nodes.items() if node not in self._removed}
+
+    async def follow_members(self) -> None:
+        """Learns of added and removed nodes. That needs a token, so it follows a user's call."""
+        if self._read_ca and time.monotonic() >= self._discover_at:
+            self._discover_at = time.monotonic() + DISCOVER_EVERY_S
+            await self._discover()
 
     def _refresh_credentials(self) -> None:
         if self._read_ca and (ca := self._read_ca()) != self._ca:
@@ -117,7 +137,7 @@ class _FollowerPool(_SharedPool):
     def pick(self, avoid: str | None = None) -> str:
         followers = [
             node
-            for node in self.nodes
+            for node in self.members()
             if node not in (self.leader, avoid) and self._link(node).is_connected()
         ]
         if followers and self._follower not in followers:

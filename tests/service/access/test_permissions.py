@@ -16,13 +16,15 @@ ALLOWED = {
     for roles, methods in {
         ROLES: "WhoAmI GetStatus ListEndpoints OpenSession CloseSession",
         ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
-            GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar""",
+            GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
+            GetOverview GetForecast SearchJobs GetTimeline""",
         ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             CancelBackfill CancelRuns RetryRuns""",
         ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("worker:red",): "Session AdvanceFence",
         ROLES[:4]: "GetFence",
+        ROLES[1:4]: "LocateLog",
         ROLES[:5]: "ListWorkers ListQueues GetQueue",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",

@@ -49,6 +49,9 @@ class JobReads(ServiceBase):
         replica.subscribe(self._on_changes)
         replica.derive(self._named)
 
+    def names(self) -> SortedNames:
+        return self._names
+
     def _named(self, state: State) -> Callable[[], None]:
         names = SortedNames(state.jobs)
 

@@ -39,6 +39,7 @@ class JobService:
         self.ResumeJob = writes.ResumeJob
 
         reads = JobReads(replica, slices, waits_for)
+        self.names = reads.names
         self.GetJob = reads.GetJob
         self.ListJobs = reads.ListJobs
         self.ListOccurrences = reads.ListOccurrences

@@ -1,5 +1,32 @@
-"""The dashboard's pages."""
+"""The dashboard's pages. They only read; their buttons call the HTTP API."""
 
-from starlette.routing import BaseRoute
+from __future__ import annotations
 
-ROUTES: list[BaseRoute] = []
+from pathlib import Path
+
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+
+from tocsin_node.web.pages import cluster, editor, jobs, overview, runs
+from tocsin_node.web.pages.frame import login, page
+
+_JOB = "/jobs/{namespace}/{job}"
+
+ROUTES = [
+    Route("/", page(overview.overview)),
+    Route("/forecast", page(overview.forecast)),
+    Route("/jobs", page(jobs.search)),
+    Route("/jobs/new", page(editor.new)),
+    Route(_JOB, page(jobs.job)),
+    Route(_JOB + "/edit", page(editor.edit)),
+    Route(_JOB + "/backfill", page(jobs.backfill)),
+    Route("/editor/preview", editor.preview, methods=["POST"]),
+    Route("/editor/review", editor.review, methods=["POST"]),
+    Route("/runs", page(runs.search)),
+    Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
+    Route("/queues", page(cluster.queues)),
+    Route("/cluster", page(cluster.members)),
+    Route("/access", page(cluster.access_log)),
+    Route("/login", login),
+    Mount("/static", StaticFiles(directory=Path(__file__).with_name("static"))),
+]

@@ -1,0 +1,45 @@
+"""What the summaries mean by a late run and a failing job."""
+
+from __future__ import annotations
+
+from tocsin.v1 import overview_pb2
+from tocsin_node.core.model import SECOND_MS, Cause, Run, RunState
+from tocsin_node.core.store.state import State
+from tocsin_node.service import _convert
+
+
+def start_ms(run: Run) -> int | None:
+    """When the first attempt began; None if it has not, or is no longer recorded."""
+    stage = run.stage
+    if stage.attempts:
+        return stage.attempts[0].start_time_ms if stage.attempts[0].number == 1 else None
+    return stage.lease.grant_time_ms if stage.lease else None
+
+
+def lateness_ms(run: Run, now_ms: int) -> int | None:
+    if run.origin.cause is Cause.BACKFILL or run.stage.hand_retry_count:
+        return None  # It was asked for after its time.
+    is_waiting = run.stage.state is RunState.PENDING and not run.stage.attempt_count
+    until_ms = now_ms if is_waiting else start_ms(run)
+    return None if until_ms is None else max(0, until_ms - run.origin.due_time_ms)
+
+
+def is_late(run: Run, late_ms: int) -> bool:
+    return run.cause is Cause.MISFIRE or late_ms > max(SECOND_MS, run.template.misfire_grace_ms)
+
+
+def last_failure(state: State, job: str) -> Run | None:
+    """The job's last finished run, if it failed."""
+    run = _convert.last_finished(state, job) if job in state.failed else None
+    return run if run is not None and run.state is RunState.FAILED else None
+
+
+def run_summary(run: Run, now_ms: int) -> overview_pb2.RunSummary:
+    summary = overview_pb2.RunSummary(
+        name=run.name, state=_convert.RUN_STATE[run.state], queue=run.template.queue
+    )
+    _convert.put_time(summary.due_time, run.due_time_ms)
+    if (late_ms := lateness_ms(run, now_ms)) is not None:
+        summary.lateness.FromMilliseconds(late_ms)
+        summary.late = is_late(run, late_ms)
+    return summary

@@ -1,0 +1,63 @@
+"""Shares the result of a scan between callers, so that more dashboards do not mean more scans."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+
+from google.protobuf.message import Message
+
+from tocsin_node.slicing import ElapsedClock
+
+QUICK_MS = 20  # a scan this short is repeated for every caller
+REST_FACTOR = 20  # a longer one is reused for this many times its duration
+REST_MAX_MS = 60_000
+OUTDATED_MS = 120_000  # a caller waits for a new result rather than take one this old
+WAIT_S = 2.0  # below the time after which a client tries another node
+RESULTS_MAX = 256
+
+
+@dataclass
+class _Scan:
+    result: bytes = b""
+    end_ms: int = 0
+    duration_ms: int = 0
+    task: asyncio.Task[None] | None = None
+
+
+class Scans:
+    def __init__(self, clock: ElapsedClock) -> None:
+        self._clock = clock
+        self._scans: dict[Hashable, _Scan] = {}  # least recently used first
+
+    async def result(self, key: Hashable, compute: Callable[[], Awaitable[Message]]) -> bytes:
+        """The newest serialized result, or nothing if the first scan has not finished."""
+        scan = self._scans[key] = self._scans.pop(key, None) or _Scan()
+        if len(self._scans) > RESULTS_MAX:
+            evicted = self._scans.pop(next(iter(self._scans)))
+            if evicted.task is not None:
+                evicted.task.cancel()
+        age_ms = self._clock.elapsed_ms() - scan.end_ms
+        waits = scan.duration_ms <= QUICK_MS or age_ms > OUTDATED_MS
+        if waits or age_ms > min(REST_MAX_MS, REST_FACTOR * scan.duration_ms):
+            task = scan.task = scan.task or asyncio.create_task(self._run(scan, compute))
+            if waits:
+                await asyncio.wait([task], timeout=WAIT_S)
+            if task.done() and not task.cancelled():
+                task.result()
+        return scan.result
+
+    def close(self) -> None:
+        for scan in self._scans.values():
+            if scan.task is not None:
+                scan.task.cancel()
+
+    async def _run(self, scan: _Scan, compute: Callable[[], Awaitable[Message]]) -> None:
+        start_ms = self._clock.elapsed_ms()
+        try:
+            scan.result = (await compute()).SerializeToString()
+            scan.end_ms = self._clock.elapsed_ms()
+            scan.duration_ms = scan.end_ms - start_ms
+        finally:
+            scan.task = None

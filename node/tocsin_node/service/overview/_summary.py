@@ -1,0 +1,132 @@
+"""Builds the overview from a scan of jobs and their retained runs."""
+
+from __future__ import annotations
+
+import re
+from bisect import insort
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from heapq import nlargest
+
+from tocsin.v1.overview_pb2 import GetOverviewResponse
+from tocsin_node.core.model import Job, Run, RunState, namespace_of
+from tocsin_node.core.store.state import State
+from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.overview import _runs
+
+HOUR_MS = 3_600_000
+HOURS = 24
+EXAMPLES = 5
+GROUPS_SHOWN = 10
+GROUPS_MAX = 5_000  # further errors count as failing jobs only
+NAMES_MAX = 1_000
+MESSAGE_CHARS = 200
+
+_NUMBERS = re.compile(r"[0-9][0-9a-f]*")
+
+
+@dataclass(slots=True)
+class _Hour:
+    ended: Counter[RunState] = field(default_factory=Counter)
+    started: int = 0
+    total_lateness_ms: int = 0
+    max_lateness_ms: int = 0
+
+
+class Summary:
+    def __init__(self, state: State, caller: Caller, now_ms: int) -> None:
+        self._state, self._caller, self._now_ms = state, caller, now_ms
+        self._response = GetOverviewResponse()
+        current = now_ms // HOUR_MS
+        self._hours = {hour: _Hour() for hour in range(current - HOURS + 1, current + 1)}
+        self._namespaces = Counter[str]()
+        self._queue_jobs = Counter[str]()
+        self._queue_waiting = Counter[str]()
+        self._groups: dict[tuple[str, str], GetOverviewResponse.FailureGroup] = {}
+        self._late: list[Run] = []
+
+    def scan(self, jobs: Iterable[Job]) -> Iterator[None]:
+        """Yields after each job and run; the state may change meanwhile."""
+        for job in jobs:
+            self._add_job(job)
+            for name in tuple(self._state.runs_by_job.get(job.name, ())):
+                if (run := self._state.runs.get(name)) is not None:
+                    self._add_run(run)
+                yield
+            yield
+
+    def response(self) -> GetOverviewResponse:
+        response = self._response
+        put_time(response.scan_time, self._now_ms)
+        response.job_count = self._namespaces.total()
+        response.waiting_count = self._queue_waiting.total()
+        response.namespace_jobs.update(dict(self._namespaces.most_common(NAMES_MAX)))
+        response.queue_jobs.update(dict(self._queue_jobs.most_common(NAMES_MAX)))
+        response.queue_waiting.update(dict(self._queue_waiting.most_common(NAMES_MAX)))
+        groups = nlargest(GROUPS_SHOWN, self._groups.values(), key=lambda group: group.job_count)
+        response.failures.extend(groups)
+        response.late_runs.extend(_runs.run_summary(run, self._now_ms) for run in self._late)
+        for number, hour in self._hours.items():
+            proto = response.hours.add(
+                succeeded_count=hour.ended[RunState.SUCCEEDED],
+                failed_count=hour.ended[RunState.FAILED],
+                cancelled_count=hour.ended[RunState.CANCELLED],
+            )
+            put_time(proto.start_time, number * HOUR_MS)
+            proto.mean_lateness.FromMilliseconds(hour.total_lateness_ms // max(1, hour.started))
+            proto.max_lateness.FromMilliseconds(hour.max_lateness_ms)
+        return response
+
+    def _add_job(self, job: Job) -> None:
+        self._namespaces[namespace_of(job.name)] += 1
+        if job.paused:
+            self._response.paused_count += 1
+        elif not job.finished:
+            self._queue_jobs[job.template.queue] += 1
+        if self._state.alerts.has(job.name):
+            self._response.alert_count += 1
+            if len(self._response.alert_jobs) < EXAMPLES:
+                self._response.alert_jobs.append(job.name)
+        if (run := _runs.last_failure(self._state, job.name)) is not None:
+            self._add_failure(run)
+
+    def _add_failure(self, run: Run) -> None:
+        self._response.failing_count += 1
+        kind = message = ""
+        if run.attempts:
+            attempt = run.attempts[-1]
+            kind = attempt.error_kind or attempt.outcome.lower()
+            if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
+                message = attempt.error_message.rstrip().rpartition("\n")[2][:MESSAGE_CHARS]
+        key = kind, _NUMBERS.sub("0", message)
+        if key not in self._groups and len(self._groups) < GROUPS_MAX:
+            self._groups[key] = self._response.FailureGroup(error_kind=kind, error_message=message)
+        if (group := self._groups.get(key)) is not None:
+            group.job_count += 1
+            if len(group.runs) < EXAMPLES:
+                group.runs.append(run.name)
+
+    def _add_run(self, run: Run) -> None:
+        stage = run.stage
+        if stage.end_time_ms is not None:
+            if hour := self._hours.get(stage.end_time_ms // HOUR_MS):
+                hour.ended[stage.state] += 1
+            if stage.state is RunState.FAILED:
+                self._response.dead_letter_count += 1
+        elif stage.lease is not None:
+            self._response.running_count += 1
+        else:
+            self._queue_waiting[run.template.queue] += 1
+        if (late_ms := _runs.lateness_ms(run, self._now_ms)) is None:
+            return
+        if stage.state is RunState.PENDING and not stage.attempt_count:
+            if _runs.is_late(run, late_ms):
+                self._response.late_count += 1
+                insort(self._late, run, key=lambda late: late.due_time_ms)
+                del self._late[EXAMPLES:]
+        elif hour := self._hours.get((run.due_time_ms + late_ms) // HOUR_MS):
+            hour.started += 1
+            hour.total_lateness_ms += late_ms
+            hour.max_lateness_ms = max(hour.max_lateness_ms, late_ms)

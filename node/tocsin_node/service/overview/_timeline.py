@@ -1,0 +1,44 @@
+"""Expands the ranges of a job's ledger into single occurrences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from tocsin.v1.overview_pb2 import GetTimelineResponse
+from tocsin_node.core.model import Job, Outcome, utc_name
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.planner import latest_time
+from tocsin_node.service import _convert
+from tocsin_node.service.overview._runs import run_summary
+
+EXPANDED_MAX = 20  # a longer range without runs is one entry
+
+
+def entries(
+    state: State, job: Job, before_ms: int, now_ms: int
+) -> Iterator[GetTimelineResponse.Entry]:
+    """Newest first. The ledger is read at the first step, so the caller may pause after that."""
+    ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
+    specs = {each.version: state.template_and_payload(job.name, each.version)[0] for each in ranges}
+    for stored in reversed(ranges):
+        if stored.outcome is not Outcome.RUN and stored.count > EXPANDED_MAX:
+            yield GetTimelineResponse.Entry(range=_convert.occurrences(stored))
+            continue
+        time_ms = before_ms
+        while time_ms > stored.from_ms:
+            if time_ms > stored.to_ms:
+                time_ms = stored.to_ms
+            else:
+                earlier_ms = latest_time(
+                    specs[stored.version],
+                    anchor_time_ms=job.anchor_time_ms,
+                    after_ms=stored.from_ms,
+                    until_ms=time_ms - 1,
+                )
+                time_ms = earlier_ms or stored.from_ms
+            single = replace(stored, from_ms=time_ms, to_ms=time_ms, count=1)
+            run = state.runs.get(f"{job.name}/{utc_name(time_ms)}")
+            summary = run_summary(run, now_ms) if run and stored.outcome is Outcome.RUN else None
+            yield GetTimelineResponse.Entry(range=_convert.occurrences(single), run=summary)

@@ -1,0 +1,179 @@
+"""The RPCs of OverviewService."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import overview_pb2 as pb
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import Job
+from tocsin_node.core.store.state import State
+from tocsin_node.replica import Replica
+from tocsin_node.schedule import BadSchedule, describe
+from tocsin_node.service import _convert
+from tocsin_node.service._filters import job_filter
+from tocsin_node.service._pages import Slices, SortedNames, decode_token, encode_token
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.overview import _timeline
+from tocsin_node.service.overview._forecast import Forecast
+from tocsin_node.service.overview._runs import last_failure, run_summary
+from tocsin_node.service.overview._scans import Scans
+from tocsin_node.service.overview._summary import Summary
+
+NAMES_AT_ONCE = 250
+RECENT_RUNS = 10
+SEARCH_MS = 2_000
+
+
+class OverviewService(ServiceBase):
+    def __init__(self, replica: Replica, slices: Slices, names: Callable[[], SortedNames]) -> None:
+        super().__init__(replica)
+        self._slices = slices
+        self._names = names
+        self._scans = Scans(replica.clock)
+        self.close = self._scans.close
+
+    async def GetOverview(  # noqa: N802
+        self, request: pb.GetOverviewRequest, context: CallContext
+    ) -> pb.GetOverviewResponse:
+        def begin(state: State, now_ms: int) -> Summary:
+            return Summary(state, context.caller, now_ms)
+
+        return pb.GetOverviewResponse.FromString(await self._scan(request, context, begin))
+
+    async def GetForecast(  # noqa: N802
+        self, request: pb.GetForecastRequest, context: CallContext
+    ) -> pb.GetForecastResponse:
+        return pb.GetForecastResponse.FromString(await self._scan(request, context, Forecast))
+
+    async def SearchJobs(  # noqa: N802
+        self, request: pb.SearchJobsRequest, context: CallContext
+    ) -> pb.SearchJobsResponse:
+        faults = Violations()
+        prefixes = _prefixes(request.parent, context.caller, faults)
+        words = admission.note(request.query, "query", faults).casefold().split()
+        wanted = job_filter(request.filter, faults)
+        size = admission.page_size(request.page_size, faults, default=50, most=100)
+        faults.refuse_if_any()
+        failing = request.failing
+        parameters = "SearchJobs", request.parent, request.query, request.filter, str(failing)
+        _, after = decode_token(request.page_token, *parameters) or (0, "")
+        await self._fresh(request.stale_ok, context)
+        state, clock, pace = self._replica.state, self._replica.clock, self._slices.begin()
+        response, end_ms = pb.SearchJobsResponse(), clock.elapsed_ms() + SEARCH_MS
+        for batch in self._batches(prefixes, after):
+            for name in _candidates(state, batch, words, failing=failing):
+                job = state.job(name)
+                if job is None or not wanted.matches(job, state):
+                    continue
+                if len(response.matches) == size:
+                    last = response.matches[-1].job.name
+                    response.next_page_token = encode_token((0, last), *parameters)
+                    return response
+                response.matches.append(_match(state, job, clock.now_ms()))
+                await pace.look()
+            if clock.elapsed_ms() > end_ms:
+                response.next_page_token = encode_token((0, batch[-1]), *parameters)
+                break
+            await pace.look()
+        return response
+
+    async def GetTimeline(  # noqa: N802
+        self, request: pb.GetTimelineRequest, context: CallContext
+    ) -> pb.GetTimelineResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        size = admission.page_size(request.page_size, faults, default=100, most=1000)
+        before_ms = 2**63
+        if request.HasField("before_time"):
+            before_ms = admission.time_ms(request.before_time, "before_time", faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        entries = _timeline.entries(state, require_job(state, name), before_ms, now_ms)
+        response = pb.GetTimelineResponse()
+        async for part in self._slices.begin().parts(islice(entries, size), 4):
+            response.entries.extend(part)
+        response.has_earlier = next(entries, None) is not None
+        return response
+
+    async def _scan(
+        self,
+        request: pb.GetOverviewRequest | pb.GetForecastRequest,
+        context: CallContext,
+        begin: Callable[[State, int], Summary | Forecast],
+    ) -> bytes:
+        faults = Violations()
+        prefixes = _prefixes(request.parent, context.caller, faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+
+        async def compute() -> Message:
+            state = self._replica.state
+            scanner = begin(state, self._replica.clock.now_ms())
+            names = chain.from_iterable(self._batches(prefixes))
+            await self._slices.begin().run(scanner.scan(filter(None, map(state.job, names))))
+            return scanner.response()
+
+        # Operators see error messages, so they do not share a result with viewers.
+        key = type(request), prefixes, context.caller.scopes[Role.OPERATOR]
+        return await self._scans.result(key, compute)
+
+    def _batches(self, prefixes: Sequence[str], after: str = "") -> Iterator[list[str]]:
+        """The job names that have one of the sorted prefixes, in order."""
+        for prefix in prefixes:
+            cursor = max(prefix, after)
+            while names := self._names().after(cursor, most=NAMES_AT_ONCE):
+                if not names[0].startswith(prefix):
+                    break
+                if not (cursor := names[-1]).startswith(prefix):
+                    names = [name for name in names if name.startswith(prefix)]
+                yield names
+
+
+def _prefixes(parent: str, caller: Caller, faults: Violations) -> tuple[str, ...]:
+    if namespace := admission.parent(parent, "parent", faults, job_allowed=False).namespace:
+        return (f"{namespace}/",)
+    if caller.has(Role.VIEWER):
+        return ("",)
+    return tuple(sorted(f"{name}/" for name in caller.scopes[Role.VIEWER]))
+
+
+def _candidates(state: State, names: list[str], words: list[str], *, failing: bool) -> list[str]:
+    if failing:
+        failed = filter(state.failed.__contains__, names)
+        names = [name for name in failed if last_failure(state, name)]
+    if not words:
+        return names
+    texts = {job.name: _text(job) for job in filter(None, map(state.jobs.get, names))}
+    for word in words:
+        texts = {name: text for name, text in texts.items() if word in text}
+    return list(texts)
+
+
+def _text(job: Job) -> str:
+    spec = job.template
+    return " ".join(sum(spec.labels, (job.name, spec.description))).casefold()
+
+
+def _match(state: State, job: Job, now_ms: int) -> pb.SearchJobsResponse.Match:
+    match = pb.SearchJobsResponse.Match(failing=last_failure(state, job.name) is not None)
+    proto = _convert.job(state, job)
+    proto.ClearField("payload")
+    match.job.CopyFrom(proto)
+    for schedule in job.template.schedules:
+        try:
+            match.schedules.append(describe(schedule))
+        except BadSchedule:
+            match.schedules.append(schedule.cron)
+    if (index := state.run_indexes.get(job.name)) is not None:
+        newest = list(islice(reversed(index.runs), RECENT_RUNS))
+        match.runs.extend(run_summary(state.runs[name], now_ms) for name in reversed(newest))
+    return match

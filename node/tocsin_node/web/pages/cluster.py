@@ -1,0 +1,79 @@
+"""Queues and workers, cluster members, and the access log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+
+from starlette.responses import Response
+
+from tocsin.v1 import access_pb2, overview_pb2, queue_pb2, worker_pb2
+from tocsin_node.web.pages.view import View
+
+PAGE_SIZE = 100
+
+
+async def queues(view: View) -> Response:
+    listed, workers = await asyncio.gather(_list_queues(view), list_workers(view))
+    serving, jobs = serving_workers(workers), {}
+    if view.has("viewer"):
+        jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
+    text = view.query("q").lower()
+    names = sorted(name for name in {*listed, *serving, *jobs} if text in name)
+    return view.render(
+        "queues",
+        queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
+        workers=[w for w in workers if text in " ".join([w.worker_id, *w.queues]).lower()],
+        serving=serving,
+        jobs=jobs,
+        page_size=PAGE_SIZE,
+    )
+
+
+async def members(view: View) -> Response:
+    return view.render("cluster", statuses=await view.statuses(), unavailable=False)
+
+
+async def access_log(view: View) -> Response:
+    request = access_pb2.ListAccessEventsRequest(
+        after_sequence=view.number("page"),
+        page_size=PAGE_SIZE + 1,
+        newest_first=True,
+        administrative_only=view.query("show") == "admin",
+    )
+    events = (await view.scan(request)).events
+    following = events[PAGE_SIZE - 1].sequence if len(events) > PAGE_SIZE else 0
+    return view.render("access", events=events[:PAGE_SIZE], following=following)
+
+
+async def list_workers(view: View) -> list[worker_pb2.Worker]:
+    """Empty without a leader, which alone knows the workers."""
+    workers: list[worker_pb2.Worker] = []
+    request = worker_pb2.ListWorkersRequest(with_lost=True)
+    while not view.stale:
+        page = await view.call(request)
+        workers += page.workers
+        if not page.next_page_token:
+            break
+        request.page_token = page.next_page_token
+    return workers
+
+
+def serving_workers(workers: list[worker_pb2.Worker]) -> dict[str, list[worker_pb2.Worker]]:
+    """The workers that accept runs, by queue."""
+    by_queue = defaultdict(list)
+    for worker in workers:
+        for queue in () if worker.lost or worker.draining else worker.queues:
+            by_queue[queue].append(worker)
+    return dict(by_queue)
+
+
+async def _list_queues(view: View) -> dict[str, queue_pb2.Queue]:
+    found: dict[str, queue_pb2.Queue] = {}
+    request = queue_pb2.ListQueuesRequest(page_size=1000)
+    while True:
+        page = await view.scan(request)
+        found |= {queue.name: queue for queue in page.queues}
+        if not page.next_page_token:
+            return found
+        request.page_token = page.next_page_token

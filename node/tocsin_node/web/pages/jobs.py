@@ -1,0 +1,106 @@
+"""The list of jobs, one job, and its backfill form."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from datetime import timedelta
+from typing import Any
+
+from google.protobuf.json_format import MessageToDict
+from starlette.responses import Response
+
+from tocsin._convert.job import from_job
+from tocsin._specs.job_words import NOTHING, words_of
+from tocsin._transport.retry import new_request_id
+from tocsin.errors import FailedPrecondition, InvalidArgument
+from tocsin.v1 import job_pb2, overview_pb2, run_pb2
+from tocsin_node.web.pages.view import View
+
+TIMELINE_SIZE = 120
+RUNS_SHOWN = 30
+
+_FLAGS = ("paused", "alert", "dead_letters", "finished")
+_FILTER_TERM = re.compile(r'(?<!\S)[^\s=]+=(?:"[^"]*"|\S*)')
+
+
+async def search(view: View) -> Response:
+    text, show = view.query("q"), view.query("show")
+    terms = _FILTER_TERM.findall(text) + ([f"{show}=true"] if show in _FLAGS else [])
+    request = overview_pb2.SearchJobsRequest(
+        parent=view.query("namespace"),
+        query=_FILTER_TERM.sub("", text),
+        filter=" ".join(terms),
+        failing=show == "failing",
+        page_token=view.query("page"),
+    )
+    try:
+        return view.render("jobs", found=await view.scan(request), problem="")
+    except InvalidArgument as error:
+        return view.render("jobs", found=overview_pb2.SearchJobsResponse(), problem=str(error))
+
+
+async def job(view: View) -> Response:
+    name = view.name
+    history = overview_pb2.GetTimelineRequest(name=name, page_size=TIMELINE_SIZE)
+    if before := view.instant("before"):
+        history.before_time.FromDatetime(before)
+    found = await view.get(job_pb2.GetJobRequest(name=name))
+    # These are small, and a follower may not have a job that was just created.
+    timeline, runs, filling, preview, explanations = await asyncio.gather(
+        view.get(history),
+        view.get(run_pb2.ListRunsRequest(parent=name, page_size=RUNS_SHOWN)),
+        view.get(job_pb2.GetBackfillRequest(name=name)),
+        _preview(view, found.job),
+        _explain(view),
+    )
+    words = words_of(from_job(found.job))
+    return view.render(
+        "job",
+        job=found.job,
+        dependants=found.dependants,
+        definition={key: value for key, value in words.items() if value not in (NOTHING, "0")},
+        timeline=timeline,
+        runs=runs.runs,
+        backfill=filling.backfill,
+        preview=preview,
+        explanations=explanations,
+    )
+
+
+async def backfill(view: View) -> Response:
+    view.require("operator", view.name)
+    request = job_pb2.BackfillJobRequest(
+        name=view.name,
+        again=bool(view.query("again")),
+        validate_only=True,
+        request_id=new_request_id(),
+    )
+    start, count, problem = view.now - timedelta(days=1), 0, ""
+    try:
+        start = view.instant("from") or start
+        request.from_time.FromDatetime(start.replace(microsecond=0))
+        request.to_time.FromDatetime(view.instant("to") or view.now)
+        count = (await view.call(request)).backfill.total_count
+    except (InvalidArgument, FailedPrecondition) as error:
+        problem = str(error)
+    request.validate_only = False
+    body = MessageToDict(request)
+    return view.render("backfill", start=start, count=count, problem=problem, body=body)
+
+
+async def _preview(view: View, job: job_pb2.Job) -> Any:
+    if view.stale or not job.schedules:
+        return None
+    try:
+        return await view.call(job_pb2.PreviewFireTimesRequest(name=job.name, count=3))
+    except InvalidArgument:
+        return None  # The job's alert says why it cannot be planned.
+
+
+async def _explain(view: View) -> Any:
+    if (time := view.instant("at")) is None:
+        return []
+    request = job_pb2.ExplainOccurrenceRequest(name=view.name)
+    request.time.FromDatetime(time)
+    return (await view.get(request)).explanations

@@ -1,0 +1,115 @@
+"""The template environment. Every value is escaped, and control characters are made visible."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import jinja2
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.timestamp_pb2 import Timestamp
+from jinja2.runtime import Context
+from markupsafe import Markup
+
+from tocsin._specs.times import shown_elapsed
+
+_VISIBLE = {
+    **{code: 0x2400 + code for code in range(32) if chr(code) not in "\t\n\r"},
+    # C1 controls, bidirectional overrides and lone surrogates.
+    **dict.fromkeys((*range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0xD800, 0xE000)), 0xFFFD),
+    **dict.fromkeys(range(0x2066, 0x206A), 0xFFFD),
+}
+_UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
+
+
+def _visible(value: object) -> object:
+    is_text = isinstance(value, str) and not isinstance(value, Markup)
+    return str(value).translate(_VISIBLE) if is_text else value
+
+
+def _datetime(value: Timestamp | datetime) -> datetime:
+    return value if isinstance(value, datetime) else value.ToDatetime(UTC)
+
+
+@jinja2.pass_context
+def _local(context: Context, value: Timestamp | datetime, form: str = "") -> str:
+    view = context["view"]
+    local = _datetime(value)
+    if 1 < local.year < 9999:  # the conversion could overflow
+        local = local.astimezone(view.zone)
+    year = "" if local.year == view.now.year else " %Y"
+    return local.strftime(form or f"%b {local.day}{year}, %H:%M:%S")
+
+
+@jinja2.pass_context
+def _relative(context: Context, value: Timestamp) -> str:
+    seconds = (_datetime(value) - context["view"].now).total_seconds()
+    for unit, size in _UNITS_S.items():
+        if abs(seconds) >= 2 * size:
+            amount = f"{round(abs(seconds) / size)} {unit}"
+            return f"in {amount}" if seconds > 0 else f"{amount} ago"
+    return "now"
+
+
+def _elapsed(value: Duration | float) -> str:
+    seconds = value.ToMilliseconds() / 1000 if isinstance(value, Duration) else value
+    if 0 <= seconds < 1:
+        return f"{seconds * 1000:.0f}ms"
+    return shown_elapsed(timedelta(seconds=seconds))
+
+
+@jinja2.pass_context
+def _attempt_seconds(context: Context, attempt: Any) -> float:
+    end = _datetime(attempt.end_time if attempt.HasField("end_time") else context["view"].now)
+    return max(0.0, (end - _datetime(attempt.start_time)).total_seconds())
+
+
+def _word(message: Any, field: str) -> str:
+    """An enum field as a lower-case word without its prefix."""
+    values = message.DESCRIPTOR.fields_by_name[field].enum_type.values_by_number
+    name: str = values.get(getattr(message, field), values[0]).name
+    return name.removeprefix(values[0].name.removesuffix("UNSPECIFIED")).lower()
+
+
+def _counted(count: float, noun: str = "") -> str:
+    return f"{count:,.0f} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,.0f}"
+
+
+def _pretty(content: bytes) -> str:
+    try:
+        return json.dumps(json.loads(content), indent=2, ensure_ascii=False)
+    except (ValueError, RecursionError):
+        return content.decode(errors="replace")
+
+
+def _axis_top(values: Iterable[float], least: float) -> float:
+    """A round number for the top of a chart, whose half is round too."""
+    highest = max([least, *values])
+    unit: float = 10 ** math.floor(math.log10(highest))
+    return next(step * unit for step in (1, 2, 4, 6, 8, 10) if step * unit >= highest)
+
+
+TEMPLATES = jinja2.Environment(
+    loader=jinja2.PackageLoader(__package__),
+    autoescape=True,
+    undefined=jinja2.StrictUndefined,
+    finalize=_visible,
+    extensions=["jinja2.ext.do"],
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+TEMPLATES.filters.update(
+    local=_local,
+    relative=_relative,
+    elapsed=_elapsed,
+    attempt_seconds=_attempt_seconds,
+    word=_word,
+    counted=_counted,
+    pretty=_pretty,
+    axis_top=_axis_top,
+    job_of=lambda run: run.rpartition("/")[0],
+    run_id=lambda run: run.rpartition("/")[2],
+)

@@ -1,0 +1,83 @@
+// Buttons that call the HTTP API, for one item or for the selected jobs.
+import { $, $$, on, post, setCookie, toast } from "./common.js";
+import { refresh } from "./live.js";
+
+// A failed call keeps its request id, so clicking again cannot apply it twice.
+const requestIds = new Map();
+
+async function call(rpc, body) {
+  const key = JSON.stringify([rpc, body]);
+  if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
+  const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
+  requestIds.delete(key);
+  setCookie("changed", "1", 3);
+  const refused = answer.results?.find((result) => result.status?.code);
+  if (refused) throw new Error(refused.status.message);
+  return answer;
+}
+
+function confirmed(question) {
+  const dialog = $("#confirm");
+  $("#question").textContent = question;
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
+}
+
+on("click", "[data-rpc]:not([aria-busy])", async (button) => {
+  const { rpc, body, confirm, done, then } = button.dataset;
+  if (confirm && !(await confirmed(confirm))) return;
+  button.setAttribute("aria-busy", "true");
+  try {
+    const { run } = await call(rpc, JSON.parse(body));
+    document.dispatchEvent(new Event("saved"));
+    if (run || then) return location.assign(then || `/runs/${run.name}`);
+    toast(done);
+    await refresh();
+  } catch (error) {
+    const dialog = button.closest("dialog");
+    dialog?.close();
+    if (dialog && error.reason === "ETAG_MISMATCH") $("#editor").requestSubmit();
+    else toast(error.message, "failed");
+  }
+  button.removeAttribute("aria-busy");
+});
+
+const selected = () => $$("[name=selected]:checked");
+const jobs = (count) => `${count} job${count === 1 ? "" : "s"}`;
+
+function showSelection() {
+  if (!$("#bulk")) return;
+  const count = selected().length;
+  $("#bulk").hidden = !count;
+  $("#bulk strong").textContent = `${count} selected`;
+  if ($("#select-all")) $("#select-all").checked = count > 0 && count === $$("[name=selected]").length;
+}
+
+document.addEventListener("refreshed", showSelection);
+on("change", "[name=selected]", showSelection);
+on("change", "#select-all", (all) => {
+  for (const box of $$("[name=selected]")) box.checked = all.checked;
+  showSelection();
+});
+on("click", "[data-bulk]:not([aria-busy])", async (button) => {
+  const verb = button.dataset.bulk;
+  const boxes = selected();
+  if (!(await confirmed(`${verb} ${jobs(boxes.length)}?`))) return;
+  button.setAttribute("aria-busy", "true");
+  const errors = [];
+  const apply = (box) =>
+    call(`JobService/${verb}Job`, { name: box.value }).then(
+      () => (box.checked = false),
+      (error) => errors.push(`${box.value}: ${error.message}`),
+    );
+  await Promise.all(boxes.map(apply));
+  button.removeAttribute("aria-busy");
+  showSelection();
+  if (errors.length) {
+    toast([`${verb} failed for ${jobs(errors.length)}, still selected:`, ...errors.slice(0, 3)].join("\n"), "failed");
+  } else {
+    toast(`${verb.replace(/e?$/, "ed")} ${jobs(boxes.length)}`);
+    refresh();
+  }
+});

@@ -1,0 +1,40 @@
+import "./actions.js";
+import { $, on, post, setCookie, toast } from "./common.js";
+import { startEditor } from "./editor.js";
+import { refresh } from "./live.js";
+import { startLog } from "./log.js";
+import { startLogin } from "./login.js";
+
+if ($("#login")) startLogin($("#login"));
+if ($("#editor")) startEditor($("#editor"));
+if ($("#log")) startLog();
+
+const zones = new Set(["UTC", Intl.DateTimeFormat().resolvedOptions().timeZone, ...Intl.supportedValuesOf("timeZone")]);
+for (const list of [$("#zone"), $("#zones")]) {
+  list?.append(...[...zones].filter((zone) => zone !== list.value).map((zone) => new Option(zone)));
+}
+
+on("change", "#zone", (select) => {
+  setCookie("zone", select.value);
+  if ($("[type=datetime-local]")) location.reload();
+  else if (!$("#editor")) refresh();
+});
+on("change", "#theme", (select) => {
+  setCookie("theme", select.value);
+  document.documentElement.dataset.theme = select.value;
+});
+on("click", "#logout", () =>
+  post("/logout").then(
+    () => location.assign("/login"),
+    (error) => toast(error.message, "failed"),
+  ),
+);
+
+on("keydown", "body", (_, event) => {
+  if (event.key !== "/" || event.target.matches("input, textarea, select") || !$("[type=search]")) return;
+  event.preventDefault();
+  $("[type=search]").focus();
+});
+on("keydown", ".timeline a", (cell, { key }) => {
+  ({ ArrowLeft: cell.previousElementSibling, ArrowRight: cell.nextElementSibling })[key]?.focus();
+});

@@ -1,0 +1,120 @@
+"""A team member's session against three real nodes and a shell worker."""
+
+import re
+
+import pytest
+from playwright.async_api import expect
+
+from tests.support.cluster import SETTINGS, Cluster
+from tests.support.web_cluster import with_web
+from tocsin.access import AccessPolicy, NamespacePolicy
+from tocsin_node.config import load
+from tocsin_node.provision import secure_in_place
+from tocsin_node.verify.scratch import Scratch
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SETTINGS.replace("3s", "30s"))
+    scratch.config.write_text(with_web(scratch.config.read_text()))
+    scratch.credentials = secure_in_place(scratch.config)
+    try:
+        Cluster(scratch).start()
+        scratch.start_worker("batch-1", slots=4)
+        yield Cluster(scratch)
+    finally:
+        scratch.stop()
+
+
+async def test_create_follow_fix_and_fail_over(cluster, page, inspect, tmp_path):
+    scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
+    heading, log = page.locator("h1"), page.locator("#log-text")
+
+    async def click(name, role="button"):
+        await page.get_by_role(role, name=name, exact=True).click()
+
+    async def serving():
+        return all("dashboard at" in scratch.tail(node, 200) for node in urls)
+
+    await cluster.until("every node serves the dashboard", serving)
+    async with cluster.client() as admin:
+        await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy("billing", ["default"])]))
+        ann = await admin.create_token("ann", ["editor:billing"])
+
+    await page.goto(urls["n1"])
+    await inspect("login")
+    await page.get_by_label("Token").fill(ann.secret)
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_text("No jobs yet")).to_be_visible()
+    await inspect("empty")
+
+    command = f"""cd {tmp_path}
+printf 'exporting {MARKUP} \\033[31m\\n'
+until test -e proceed; do sleep 0.1; done
+cat invoices.csv"""
+    await click("New job", "link")
+    await page.get_by_label("Name", exact=True).fill("billing/export")
+    await page.get_by_label("Description").fill(MARKUP)
+    await page.get_by_label("Command").fill(command)
+    await page.get_by_label("Attempts").fill("1")
+    await page.get_by_label("Cron expression").fill("17 3 29 2 *")
+    await expect(page.locator("#preview")).to_contain_text("02-29 03:17")
+    await click("Review changes")
+    await click("Create job")
+    await expect(page.locator("#heading")).to_contain_text(MARKUP)
+
+    await click("Trigger")
+    await expect(log).to_contain_text(f"exporting {MARKUP} ␛[31m")
+    await expect(heading).to_contain_text("Running")
+    (tmp_path / "proceed").touch()
+    await expect(log).to_contain_text("No such file")
+    await expect(heading).to_contain_text("Failed")
+    await expect(page.locator("img")).to_have_count(0)
+    await inspect("run")
+    await page.get_by_label("Search the log").fill("INVOICES.")
+    await expect(log.locator("mark")).to_have_text("invoices.")
+    await expect(log).not_to_contain_text("exporting")
+    async with page.expect_download() as download:
+        await click("Download", "link")
+    assert (await (await download.value).path()).read_bytes().startswith(b"exporting <img")
+
+    (tmp_path / "invoices.csv").write_text("42 invoices\n")
+    await click("Retry")
+    await expect(heading).to_contain_text("Succeeded")
+    await expect(log).to_contain_text("42 invoices")
+
+    # The session is valid on every node. The leader dies while the editor is open.
+    async with cluster.client() as admin:
+        leader = await cluster.leader(admin)
+    survivor, third = sorted(urls.keys() - {leader})
+    await page.goto(f"{urls[survivor]}/jobs/billing/export/edit")
+    await expect(page.get_by_label("Command")).to_have_value(command)
+    await page.get_by_label("Command").fill("echo second version; sleep 100")
+    scratch.kill(leader)
+    await click("Review changes")
+    await expect(page.locator("ins")).to_contain_text("echo second version")
+    await click("Save")
+    await click("Trigger")
+    await expect(log).to_contain_text("second version")
+    await click("Cancel run")
+    await click("Confirm")
+    await expect(heading).to_contain_text("Cancelled")
+    await click("Cluster", "link")
+    await expect(page.locator("section", has_text="Unreachable").locator("h2")).to_have_text(leader)
+    await inspect("cluster")
+
+    await click("Log out")
+    await expect(page).to_have_url(re.compile("/login$"))
+    await page.get_by_label("credential file").set_input_files(scratch.credentials)
+    await click("Access log", "link")
+    await expect(page.locator("tr", has_text="RetryRuns")).to_contain_text("ann")
+    await inspect("access")
+
+    await page.goto(f"{urls[survivor]}/jobs")
+    scratch.kill(third)
+    await expect(page.get_by_text("Stale data.")).to_be_visible()
+    await expect(page.locator("table")).to_contain_text("billing/export")
+    await expect(page.get_by_text("New job")).to_have_count(0)
+    await inspect("stale")

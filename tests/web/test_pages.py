@@ -1,0 +1,170 @@
+"""What the pages show to whom, with bad input and without a quorum."""
+
+import asyncio
+import html
+import json
+import re
+
+import pytest
+
+from tests.support.api import DEADLINE_S
+from tests.support.web_cluster import web_cluster, working
+from tocsin import Cron, Every, Job, Permanent, Worker
+from tocsin._specs.job_words import document_of
+from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.web.pages import frame
+from tocsin_node.web.pages.job_form import form_of, job_of
+
+LISTS = ("/", "/jobs", "/jobs?q=report", "/runs", "/forecast", "/queues", "/cluster")
+HOSTILE = "<i x='\">{{7*7}}"
+FORM = {"job": "red/new", "queue": "red", "what": "handler", "handler": "h"}
+
+
+@pytest.fixture
+async def web(tmp_path):
+    """Each team has a job whose run has failed."""
+    async with web_cluster(tmp_path, secured=True) as web:
+        worker = Worker(credentials=web.cluster.admin_file, queues=["red", "blue"], worker_id="w")
+
+        @worker.handler
+        def h(ctx, note):
+            raise Permanent(f"{note} {HOSTILE}\x1b[2J", kind="Broken")
+
+        async with working(worker):
+            for team in ("red", "blue"):
+                await web.teams.root.create(
+                    f"{team}/report",
+                    schedules=[{"every": {"seconds": 3600}}],
+                    description=HOSTILE,
+                    labels={"note": HOSTILE},
+                    payload=b'{"note": "confidential"}',
+                )
+                run = await web.teams.root.trigger(f"{team}/report", request_id="1")
+                async with asyncio.timeout(DEADLINE_S):
+                    while not (await web.teams.root.run(run)).HasField("end_time"):
+                        await asyncio.sleep(0.02)
+        yield web
+
+
+async def text_of(web, path, body=None, status=200, **options):
+    response = await web.http(path, body, **options)
+    assert response.status == status, (path, response.content[-1500:])
+    return response.content.decode()
+
+
+def pages_of(team):
+    return f"/jobs/{team}/report", f"/runs/{team}/report/manual-1"
+
+
+async def test_a_team_sees_nothing_of_another(web):
+    token = (await web.teams.user("editor:red", name="ann")).secret
+    for path in LISTS[:-1]:
+        assert "blue" in await text_of(web, path)  # also fills the node's cache
+        assert "blue" not in await text_of(web, path, token=token)
+    job, run = pages_of("blue")
+    log = "/v1/logs?run=blue/report/manual-1"
+    for path in (job, run, log, f"{job}/edit", f"{job}/backfill", "/?namespace=blue", "/access"):
+        await text_of(web, path, status=403, token=token)
+    review = await text_of(web, "/editor/review", FORM | {"job": "blue/report"}, token=token)
+    assert "editor:blue" in review
+
+
+async def test_roles_decide_what_is_shown_and_offered(web):
+    operator = {"confidential", "TriggerJob", "RetryRuns", "/backfill", "data-bulk", "/v1/logs"}
+    editor = operator | {"/edit", "/jobs/new"}
+    admin = editor | {"PauseQueue", '"/access"'}
+    roles = {"admin": admin, "editor:red": editor, "operator:red": operator, "viewer:red": set()}
+    for role, expected in roles.items():
+        token = (await web.teams.user(role)).secret
+        text = "".join([await text_of(web, path, token=token) for path in LISTS + pages_of("red")])
+        assert {word for word in admin if word in text} == expected, role
+    monitor = (await web.teams.user("monitor")).secret
+    await text_of(web, "/", status=303, token=monitor)
+    assert "report" not in await text_of(web, "/queues", token=monitor)
+
+
+async def test_markup_and_escapes_stay_text(web):
+    paths = "/", "/jobs", *pages_of("red"), "/jobs/red/report/edit"
+    texts = [await text_of(web, path) for path in paths]
+    texts.append(await text_of(web, "/editor/review", FORM | {"description": HOSTILE}))
+    for text in texts:
+        assert HOSTILE in html.unescape(text)
+        assert "<i x" not in text
+        assert "\x1b" not in text
+
+
+async def test_bad_parameters_are_no_server_errors(web):
+    keys = "q", "show", "page", "namespace", "job", "at", "before", "attempt", "from", "to"
+    values = "%00%22=", "9" * 30, "0001-01-01T00:00", "9999-12-31T23:59:59Z"
+    zone = {"Cookie": "tocsin_zone=Asia%2FTokyo"}
+    for path in ("/jobs", "/runs", "/access", *pages_of("red"), "/jobs/red/report/backfill"):
+        for query in (f"{key}={value}" for key in keys for value in values):
+            assert (await web.http(f"{path}?{query}", headers=zone)).status < 500, (path, query)
+    for zone in ("..%2Fx", "Europe", "%00", "x" * 500):
+        await text_of(web, "/", headers={"Cookie": f"tocsin_zone={zone}"})
+    for more in ("[", "- a", "job: b", "priority: " + "9" * 30, "job: a\nhandler: h\n---"):
+        assert "cannot be saved" in await text_of(web, "/editor/review", FORM | {"more": more})
+    assert "<h1>Not found" in await text_of(web, "/x", status=404, headers={"Accept": "text/html"})
+
+
+async def test_the_editor_reads_no_file_of_the_server(web, tmp_path):
+    (tmp_path / "private").write_text('{"a": "contents"}')
+    form = FORM | {"more": f'payload: "@{tmp_path}/private"'}
+    assert "files cannot be used here" in await text_of(web, "/editor/review", form)
+
+
+async def test_a_change_after_the_review_is_a_conflict(web):
+    form = FORM | {"job": "red/report"}
+    assert "already exists" in await text_of(web, "/editor/review", form)
+    form["etag"] = str((await web.client.get_job("red/report")).etag)
+    review = await text_of(web, "/editor/review", form)
+    assert "Somebody else" not in review
+    await web.client.apply_job(Job(name="red/report", handler="theirs", queue="red"))
+    body = json.loads(re.search("data-body='(.*?)'", review)[1]) | {"requestId": "mine"}
+    assert "ETAG_MISMATCH" in await text_of(web, "/v1/JobService/UpdateJob", body, 409)
+    assert "Somebody else changed" in await text_of(web, "/editor/review", form)
+
+
+async def test_the_preview_uses_the_calendars_of_the_jobs_namespace(web):
+    await web.teams.root.call(
+        "CreateCalendar", calendar={"name": "red/noon", "crons": ["* 12 * * *"]}
+    )
+    form = FORM | {"when": "cron", "cron": "0 11,12 * * *", "exclude": "noon"}
+    assert "excluded by red/noon" in await text_of(web, "/editor/preview", form)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"payload": b"\xff\x00", "content_type": "application/octet-stream"},
+        {"schedules": [Cron("0 1 * * *", time_zone="Europe/Berlin"), Every("1h")]},
+        {"schedules": [Every("90s")], "exclusions": ["a/x", "a/y"], "description": " a: b "},
+        {"handler": "shell", "payload": ShellPayload(command="\n a\r\nb\n\n").to_json_bytes()},
+        {
+            "handler": "shell",
+            "payload": ShellPayload(command="a\n", env={"A": "1\n2\n\n"}).to_json_bytes(),
+        },
+    ],
+)
+def test_an_untouched_form_changes_nothing(fields):
+    document = document_of(Job(**{"name": "a/b", "handler": "h", **fields}))
+    submitted = {key: value.replace("\r\n", "\n") for key, value in form_of(document).items()}
+    assert document_of(job_of(submitted)) == document
+
+
+async def test_without_a_quorum_data_is_marked_stale_and_then_withheld(tmp_path, monkeypatch):
+    async with web_cluster(tmp_path, 3) as web, asyncio.timeout(60):
+        await web.client.apply_job(Job(name="a/report", handler="h", schedules=[Every("1h")]))
+        node = await web.cluster.leader()
+        for follower in await web.cluster.followers():
+            await web.cluster.stop_node(follower)
+        while b"Stale data" not in (await web.http("/cluster", node=node)).content:
+            await asyncio.sleep(0.1)
+        for path in (*LISTS, "/jobs/a/report"):
+            text = await text_of(web, path, node=node)
+            assert "Stale data" in text
+            assert "data-rpc" not in text
+        monkeypatch.setattr(frame, "STALE_MAX_S", 0)
+        text = await text_of(web, "/jobs", status=503, node=node)
+        assert text.count("Unreachable") == 2
+        assert "report" not in text
