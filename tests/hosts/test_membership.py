@@ -59,6 +59,18 @@ class Operator:
         self.host.run(f"rm -r prod/{node}")
         return self.nodes.pop(node)[1]
 
+    def rotate_ca(self, app):
+        prod = self.host.home / "prod"
+        old = (prod / "ca.crt").read_text()
+        for step in ("trust", "reissue", "finish"):
+            self.host.run(f"tocsin certs rotate prod {step}")
+            for node, (host, _) in self.nodes.items():
+                self.network.copy(prod / node / "certs", f"{host.name}:tocsin")
+            self.network.copy(prod / "ca.crt", f"{app.name}:ca.crt")
+            app.run("tocsin certs trust ca.crt app.cred")
+        self.host.run("tocsin certs rotate prod check")
+        assert old not in json.loads((app.home / "app.cred").read_text())["ca"]
+
     def check_members(self):
         leader = healthy_leader(self.host)
         assert self.host.run("tocsin cluster member list -o name").stdout.split() == [*self.nodes]
@@ -105,6 +117,11 @@ def test_every_founder_is_replaced_under_load(network):
     process.kill()
     operator.remove(dead)
     operator.add("n6")
+    operator.check_members()
+
+    begin("rotating the CA")
+    operator.rotate_ca(app)
+    admin.run("tocsin cluster leader transfer")  # so that the worker connects with the new CA
     operator.check_members()
 
     begin("end")

@@ -61,6 +61,7 @@ class End:
         files: TlsFiles | None = changes.pop("tls", None)
         cluster_id = changes.pop("cluster_id", "c1")
         silence_s = changes.pop("silence_s", 4.0)
+        dials_all = changes.pop("dials_all", False)
         assert not changes
         self.poller = LoopPoller(asyncio.get_running_loop(), self.fatal.append)
         nodes = Members.from_addresses(node_id, peers)
@@ -71,7 +72,9 @@ class End:
             memory=self.memory,
             poller=self.poller,
             on_fatal=self.fatal.append,
-            options=TransportOptions(connect_retry_s=0.02, silence_s=silence_s),
+            options=TransportOptions(
+                connect_retry_s=0.02, silence_s=silence_s, dials_all=lambda: dials_all
+            ),
             tls=None if files is None else certs.contexts(files),
         )
         self.nodes = nodes
@@ -134,6 +137,18 @@ async def ended(reader: asyncio.StreamReader) -> bytes:
             return await reader.read()
     except ConnectionError:
         return b""
+
+
+async def test_crossing_calls_leave_one_link(new_end, tls, monkeypatch):
+    monkeypatch.setattr("tocsin_node.raft.transport.LESSER_WAITS", 0)
+    one, two = (new_end(node, tls=tls[node], dials_all=True) for node in ("n1", "n2"))
+    for count in range(1, 11):
+        await new_end.until(lambda: one.linked("n2") and two.linked("n1"))
+        await new_end.until(lambda: not one.transport._greeting and not two.transport._greeting)
+        assert one.send("n2", PING)
+        await new_end.until(lambda count=count: two.received.count(("n1", PING)) == count)
+        one.transport._links["n2"].close()
+        two.transport._links["n1"].close()
 
 
 # Frames.

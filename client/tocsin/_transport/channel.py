@@ -572,6 +572,7 @@ class Pool:
                 self._retire(node)
         if self._uses_file_endpoints:
             self.nodes.update(self._in_use.endpoints)
+            self._learned.difference_update(self._in_use.endpoints)
 
     async def _try(
         self,
