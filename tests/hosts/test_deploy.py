@@ -158,7 +158,7 @@ def test_the_compose_commands(network, client):
         for name in names if "--wait" in line else ():
             until_succeeds(hosts[name], shlex.join(services[name]["healthcheck"]["test"][1:]))
     run_a_job(client)
-    until_succeeds(client, "curl -fkL https://localhost:7104")
+    until_succeeds(client, "curl -fk https://localhost:7104/healthz")
     stop(started[3:])
     stop(started[:3])
 
