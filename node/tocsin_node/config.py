@@ -288,7 +288,7 @@ class NodeConfig(_Section):
     http_address: Address | None = Field(
         default=None,
         alias="http",
-        description="Address that serves `/metrics`. Without it, no metrics are collected.",
+        description="Address of `/metrics` and the health probes. Without it, nothing is measured.",
     )
     web_address: Address | None = Field(
         default=None,
