@@ -713,3 +713,25 @@ async def test_slow_picks_yield_to_the_event_loop_within_a_slice(monkeypatch):
         await worker.greet()
         assert len(set(await worker.take_runs(40))) == 40
         assert max(waits_ms) == slicing.SLICE_MS
+
+
+@virtual
+async def test_a_grant_that_races_with_a_retry_sends_the_current_definition():
+    async with Node() as node:
+        await node.create(payload=b"old")
+        runs = (await node.trigger(),)
+        await node.update(payload=b"new")
+        propose = node.engine.propose_many
+
+        async def after_a_retry(commands, **options):
+            node.engine.propose_many = propose
+            await node.cancel(*runs)
+            await node.propose(c.RetryRuns(node.request(), runs, current_definition=True))
+            return await propose(commands, **options)
+
+        node.state.schema = 5
+        node.engine.propose_many = after_a_retry
+        worker = node.worker()
+        await worker.greet()
+        (item,) = await worker.take()
+        assert item.payload == b"new"

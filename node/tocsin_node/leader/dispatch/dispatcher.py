@@ -12,6 +12,8 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from tocsin_node.core.batch import Fires, Grants, Group, size
 from tocsin_node.core.command import Command, Release, TriggerJob
 from tocsin_node.core.model import (
@@ -25,7 +27,7 @@ from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
-from tocsin_node.leader.dispatch.ready import BLOCKED, READY
+from tocsin_node.leader.dispatch.ready import BLOCKED, READY, Ticket
 from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -224,6 +226,16 @@ class Dispatcher(LeaderLoop):
         for batch in batches:
             self._assign(batch, islice(answers, len(batch.tickets)))
 
+    def _is_outdated(self, ticket: Ticket) -> bool:
+        """Whether the run was retried with another definition while its grant was in flight."""
+        state = self._replica.state
+        if (run := state.runs.get(ticket.run)) is None:
+            return False
+        payload = (
+            state.definition(run.job, run.version).payload if run.payload is None else run.payload
+        )
+        return (run.template, payload) != (replace(ticket.spec, payload=b""), ticket.payload)
+
     def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
         """Sends a session what it was granted, as far as that still holds."""
         session, state = batch.session, self._replica.state
@@ -237,6 +249,9 @@ class Dispatcher(LeaderLoop):
                 continue
             granted = result.value
             assert isinstance(granted, Run), f"a grant gave {granted!r}"
+            if granted.stage.hand_retry_count and self._is_outdated(ticket):
+                lost.append(Release(name, granted.last_token, "its definition changed"))
+                continue
             if there and state.changed_runs.get(name) is granted:
                 # By the newest entry, which has left it so; else it is to be looked for.
                 held.append((granted, spec, payload))
