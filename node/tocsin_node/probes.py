@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 from tocsin_node.replica import Replica
 
@@ -17,7 +16,8 @@ class Probes:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._sampled = time.monotonic()
+        self._clock = replica.clock
+        self._sampled_ms = self._clock.elapsed_ms()
         self._unready = "starting"
         self._target_index: int | None = None
 
@@ -31,13 +31,13 @@ class Probes:
     async def run(self) -> None:
         try:
             while True:
-                self._sampled, self._unready = time.monotonic(), self._sample()
+                self._sampled_ms, self._unready = self._clock.elapsed_ms(), self._sample()
                 await asyncio.sleep(SAMPLE_S)
         finally:
             self._unready = "stopping"
 
     def _stalled(self, limit_s: float) -> str:
-        stalled = time.monotonic() - self._sampled > limit_s
+        stalled = self._clock.elapsed_ms() - self._sampled_ms > limit_s * 1_000
         return "event loop stalled" if stalled else ""
 
     def _sample(self) -> str:

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import socket
 import ssl
-import time
 from dataclasses import replace
 from http.client import HTTPSConnection
 from types import SimpleNamespace
@@ -14,6 +13,7 @@ import pytest
 from tests.support.api import DEADLINE_S, config, free_address, running, until
 from tocsin._transport.addresses import split_address
 from tocsin_node import metrics_http, probes
+from tocsin_node.clock import HostClock
 
 
 def with_https(folder, count):
@@ -64,10 +64,11 @@ async def test_a_blocked_event_loop_fails_readiness_and_then_liveness(tmp_path, 
     async with running(with_https(tmp_path, 1)) as cluster:
         await until_readiness(cluster, "n1", (200, "ok"))
         for later_s, live in ((6, 200), (61, 503)):  # nothing is awaited, so the loop is blocked
-            now = time.monotonic() + later_s
-            monkeypatch.setattr(probes, "time", SimpleNamespace(monotonic=lambda now=now: now))
-            assert get(connect(cluster), "/readyz") == (503, "event loop stalled")
-            assert get(connect(cluster), "/livez")[0] == live
+            now_ms = HostClock().elapsed_ms() + later_s * 1000
+            with monkeypatch.context() as patch:
+                patch.setattr(HostClock, "elapsed_ms", lambda _, now_ms=now_ms: now_ms)
+                assert get(connect(cluster), "/readyz") == (503, "event loop stalled")
+                assert get(connect(cluster), "/livez")[0] == live
 
 
 async def test_silent_connections_do_not_starve_probes(tmp_path, monkeypatch):
@@ -91,7 +92,9 @@ async def test_a_node_is_ready_once_it_has_caught_up_and_stays_so_in_a_burst(mon
     engine = SimpleNamespace(
         has_vote=False, leader_id="n2", term=3, leader_commit_index=900, applied_index=10
     )
-    node = probes.Probes(SimpleNamespace(engine=engine, state=SimpleNamespace(term=3)))
+    node = probes.Probes(
+        SimpleNamespace(clock=HostClock(), engine=engine, state=SimpleNamespace(term=3))
+    )
     sampling = asyncio.create_task(node.run())
     for change, expected in (
         ({}, "rejoining"),
