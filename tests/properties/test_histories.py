@@ -10,6 +10,7 @@ import os
 import random
 import subprocess
 import sys
+from collections import Counter
 
 import msgspec
 import pytest
@@ -18,7 +19,7 @@ from tests.properties.lease_life import play_leases
 from tests.properties.world import World, held_in
 from tocsin_node.core import snapshot as snapshot_module
 from tocsin_node.core.batch import single_commands
-from tocsin_node.core.model import FINAL_STATES, RunState
+from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
 from tocsin_node.core.rules.lease import blocked
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
@@ -48,7 +49,7 @@ def indexes(state: State) -> dict[str, object]:
     """What is derived from the records, ignoring the order of ordered sets."""
     sets = ("runs", "pending", "scheduled", "active", "excluding", "done", "failed")
     read = ("runs_by_job", "pending", "active", "excluding")
-    numbers = ("max_held", "held")
+    numbers = ("max_held", "held", "outdated")
     jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
     walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
     assert sorted(walked) == jobs, "both ways to read what is due find the same"
@@ -58,6 +59,11 @@ def indexes(state: State) -> dict[str, object]:
     unfinished = state.unfinished()
     assert len(unfinished) == len(set(unfinished)), "each is named once"
     assert {run.name for run in going} <= set(unfinished)
+    dead = [run.name for run in state.runs.values() if run.state is RunState.FAILED]
+    for field, names in ("waiting", waiting), ("held", state.leases), ("failed", dead):
+        counts = {name: getattr(each, field) for name, each in state.namespace_leases.items()}
+        assert Counter(counts) == Counter(map(namespace_of, names)), field
+    assert state.alerts.raised_by_namespace == Counter(map(namespace_of, state.alerts.raised))
     found = {
         name: [set(getattr(state, each).get(name, ())) for each in read] for name in state.jobs
     }

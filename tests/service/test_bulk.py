@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from tests.support.api import DEADLINE_S, Cluster, Stubs, config, create, refusa
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import RunState
+from tocsin_node.core.rules import fanout
 from tocsin_node.service import _sweeps
 
 KEPT = "limits: {runs_per_job: 1000}"
@@ -238,3 +240,23 @@ async def test_a_watch_from_before_what_was_dropped_is_told_to_begin_anew(
     call = one.runs.WatchRuns(run_pb2.WatchRunsRequest(from_revision=oldest))
     assert (await call.read()).revision >= oldest
     call.cancel()
+
+
+@pytest.mark.parametrize("by_name", [True, False])
+async def test_a_cancellation_starts_dependants_over_several_entries(
+    cluster, one, monkeypatch, by_name
+):
+    monkeypatch.setattr(fanout, "PART_RUNS", 6)
+    runs = await several(one, 5)
+    after = job_pb2.After(job="report", condition=job_pb2.AFTER_CONDITION_ANY)
+    for name in "abc":
+        await create(one, name, after=[after])
+    which = {"names": runs} if by_name else {"parent": "default", "filter": "state=PENDING"}
+    answer = await to_the_end(cancel, one, request_id="fan", **which)
+    assert answer.changed_count == 5
+    state = cluster.servers["n1"].group.replica.state
+    by_entry = Counter(state.runs[name].create_index for name in state.waiting)
+    assert list(by_entry.values()) == [6, 6, 3]
+    await create(one, "d", after=[after])  # a new request would now be sliced differently
+    assert await to_the_end(cancel, one, request_id="fan", **which) == answer
+    assert len(state.waiting) == 15

@@ -581,6 +581,7 @@ def _load_runs(state: State, rows: _Runs) -> None:
         own.runs = added(own.runs, run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
+            own.outdated += 1
         if run.state not in FINAL_STATES:
             index_run(state, own, run)
 

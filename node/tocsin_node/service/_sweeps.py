@@ -21,6 +21,7 @@ from tocsin_node.admission import Parent, RequestError
 from tocsin_node.core import machine
 from tocsin_node.core.command import RequestKey, SweepRuns
 from tocsin_node.core.model import Run
+from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.replica import Replica
@@ -98,7 +99,10 @@ class Sweeps:
         names = [] if self._so_far(key).done else await self._matching(wide, index)
         at = 0
         while True:
-            part, at = tuple(names[at : at + SLICE_RUNS]), at + SLICE_RUNS
+            part = tuple(names[at : at + SLICE_RUNS])
+            if not wide.retry:
+                part = fanout.cancellable(self._replica.state, part)
+            at += len(part)
             is_last = at >= len(names)
             command = SweepRuns(
                 key,

@@ -25,6 +25,7 @@ from tocsin_node.core import machine
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
@@ -214,16 +215,20 @@ class RunService:
         """
         key = self._key(context, request_id, body)
         results: list[run_pb2.ItemResult] = []
-        for at in range(0, len(names), SLICE_RUNS):
+        while (at := len(results)) < len(names):
             part = names[at : at + SLICE_RUNS]
             own = key if at == 0 else replace(key, id=f"{key.id}.{at}")
             change = command(own, part)
+            # A leader that predates schema 5 could not answer the repeat of a shorter slice.
+            if isinstance(change, commands.CancelRuns) and self._replica.state.schema >= 5:
+                change = command(own, fanout.cancellable(self._replica.state, part))
             if machine.refusal(self._replica.state, change) is not None:
                 await self._fresh(False, context)
                 if (refused := machine.refusal(self._replica.state, change)) is not None:
                     raise status.of_rejected(refused)
             applied = await self._replica.execute(change, timeout=context.timeout_s())
             refusals: Any = applied.value
+            part = names[at : at + len(refusals)]  # a repeated slice keeps its first length
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
         return _counted(results)
 

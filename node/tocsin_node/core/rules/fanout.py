@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from tocsin_node.core.batch import Group, Successes, size
-from tocsin_node.core.command import Command, Complete, Expire, Lapse, Release
+from tocsin_node.core.command import (
+    CancelRuns,
+    Command,
+    Complete,
+    Expire,
+    Lapse,
+    Release,
+    SweepRuns,
+)
 from tocsin_node.core.model import AttemptOutcome, namespace_of
 from tocsin_node.core.store.state import State
 
@@ -41,6 +49,16 @@ def split(state: State, batch: Batch) -> Iterator[Batch]:
     yield part
 
 
+def cancellable(state: State, runs: Sequence[str]) -> tuple[str, ...]:
+    """The longest prefix of the runs that one command may cancel; at least the first."""
+    total = 0
+    for at, run in enumerate(runs):
+        total += _dependants(state, run)
+        if at and total > PART_RUNS:
+            return tuple(runs[:at])
+    return tuple(runs)
+
+
 def _singles(batch: Batch) -> Iterator[Command | Group]:
     for one in batch:
         if isinstance(one, Successes):
@@ -56,7 +74,13 @@ def _created(state: State, one: Command | Group) -> int:
     if isinstance(one, _ENDINGS):
         succeeded = isinstance(one, Complete) and one.outcome is AttemptOutcome.SUCCEEDED
         return _followers(state, one.run, succeeded=succeeded)
+    if isinstance(one, CancelRuns) or (isinstance(one, SweepRuns) and not one.retry):
+        return sum(_dependants(state, run) for run in one.names)
     return 0
+
+
+def _dependants(state: State, run: str) -> int:
+    return len(state.dependants.get(run.rpartition("/")[0], ()))
 
 
 def _followers(state: State, run: str, *, succeeded: bool) -> int:

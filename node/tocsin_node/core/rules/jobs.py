@@ -7,7 +7,7 @@ job has now. fastpath/jobs.py stores a batch of new jobs together.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -210,9 +210,9 @@ def delete_job(state: State, command: DeleteJob) -> Result:
     if (refused := cannot_delete(state, command)) is not None:
         return refused
     job = state.jobs[command.name]
-    names = _unfinished(state, job)
+    names = list(itertools.islice(_unfinished(state, job), DELETED_RUNS_MAX))
     put_job(state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
-    for name in names[:DELETED_RUNS_MAX]:
+    for name in names:
         runs.cancel(state, state.runs[name], DELETED)
     runs.drop_if_gone(state, job.name)
     checks.remember(state, command.request, command.name)
@@ -225,19 +225,20 @@ def cannot_delete(state: State, command: DeleteJob) -> Rejected | None:
         return checks.no_job(command.name)
     if command.version and command.version != job.version:
         return checks.etag_mismatch(job)
-    if not command.cancel_active and (names := _unfinished(state, job)):
+    if not command.cancel_active and not state.is_idle(job):
+        own = state.run_indexes[job.name]
+        count = len(own.pending) + len(own.active)
         return Rejected(
             Reason.JOB_HAS_ACTIVE_RUNS,
-            f"job {job.name} has {len(names)} unfinished runs",
-            {"count": str(len(names))},
+            f"job {job.name} has {count} unfinished runs",
+            {"count": str(count)},
         )
     return None
 
 
-def _unfinished(state: State, job: Job) -> list[str]:
-    return [
-        name for name in state.runs_by_job.get(job.name, ()) if not checks.ended(state.runs[name])
-    ]
+def _unfinished(state: State, job: Job) -> Iterator[str]:
+    names = state.runs_by_job.get(job.name, ())
+    return (name for name in names if not checks.ended(state.runs[name]))
 
 
 def pause_job(state: State, command: PauseJob) -> Result:

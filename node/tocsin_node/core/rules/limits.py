@@ -36,7 +36,7 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
     found: Applicable = ()
     exclusive = state.alone_index == state.index  # possibly under a limit that is gone by now
     if state.gates or exclusive:
-        for counter in state.queue_leases[spec.queue], state.namespace_leases[own.namespace]:
+        for counter in state.queue_leases[spec.queue], own.namespace:
             if counter.gate is not None:
                 found += ((counter, counter.gate.max_held),)
             elif exclusive:

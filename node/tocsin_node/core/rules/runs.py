@@ -42,10 +42,10 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications, storage
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
-from tocsin_node.core.store.history import leave_version, rewrite_ranges
+from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
 from tocsin_node.core.store.run_index import RunIndex
-from tocsin_node.core.store.runs import move_run, put_run, retain, retire_run
+from tocsin_node.core.store.runs import move_run, put_run, release_version, retain, retire_run
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
@@ -401,7 +401,7 @@ def _requeue(state: State, run: Run, current_definition: bool) -> None:
     if current_definition and run.version != job.version:
         # The new handler or payload may not understand the old one's checkpoint.
         again = replace(changed(again, checkpoint=b""), version=job.version, template=job.template)
-        leave_version(state, job, run.version)
+        release_version(state, run)
     put_run(state, again)
 
 

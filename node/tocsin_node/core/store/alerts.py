@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from dataclasses import dataclass
 
-from tocsin_node.core.model import Job
+from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.store.run_index import OrderedSet
 
 CAUSE_LENGTH_MAX = 300  # characters
@@ -32,11 +33,12 @@ class Alerts:
     read it. Such a job stays due, so the next leader either plans it or raises the alert again.
     """
 
-    __slots__ = ("_heap", "_jobs", "_watched", "raised", "unplannable")
+    __slots__ = ("_heap", "_jobs", "_watched", "raised", "raised_by_namespace", "unplannable")
 
     def __init__(self, jobs: dict[str, Job]) -> None:
         self._jobs = jobs
         self.raised: OrderedSet = {}  # jobs that have not succeeded in time
+        self.raised_by_namespace: Counter[str] = Counter()
         self.unplannable: dict[str, PlanFailure] = {}  # by job, oldest first
         self._watched: dict[str, int] = {}  # each job's current time in the heap
         self._heap: list[tuple[int, str]] = []  # may hold outdated times
@@ -84,12 +86,18 @@ class Alerts:
             self.index(job)
         return found
 
+    def clear(self, name: str) -> None:
+        if name in self.raised:
+            del self.raised[name]
+            self.raised_by_namespace[namespace_of(name)] -= 1
+
     def index(self, job: Job) -> None:
         """A switch that is set back keeps its place, and moves when that comes up."""
         if job.watch is None or job.watch.alert_time_ms is None or job.deleted:
-            self.raised.pop(job.name, None)
-        else:
+            self.clear(job.name)
+        elif job.name not in self.raised:
             self.raised[job.name] = None
+            self.raised_by_namespace[namespace_of(job.name)] += 1
         due_ms = job.alert_due_ms
         if due_ms is not None and due_ms < self._watched.get(job.name, due_ms + 1):
             self._watched[job.name] = due_ms

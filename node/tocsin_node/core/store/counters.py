@@ -20,6 +20,10 @@ class LeaseCounter(msgspec.Struct, gc=False, eq=False):
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
     alone_index: int = 0  # log index of the newest grant under a limit of one
+    # Namespaces only:
+    waiting: int = 0  # runs in PENDING or RETRY_WAIT
+    failed: int = 0  # dead letters
+    references: int = 0  # from run indexes, which keep the counter alive
 
 
 class LeaseCounters(dict[str, LeaseCounter]):
@@ -49,7 +53,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
     def remove_unused(self) -> None:
         for name in self.maybe_unused:
             counter = self.get(name)
-            if counter is not None and not counter.held and counter.gate is None:
+            if counter is not None and not (counter.held or counter.references or counter.gate):
                 del self[name]
         self.maybe_unused.clear()
 

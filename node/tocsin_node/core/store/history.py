@@ -83,9 +83,10 @@ def _forget_spans(state: State, job: Job, ledger: Ledger) -> None:
 
 def keep_version(state: State, job: Job) -> None:
     """A version that is over lives as long as a run or the ledger refers to it."""
-    runs, kept = state.runs, state.ledger.get(job.name)
-    uses = sum(runs[name].version == job.version for name in state.runs_by_job.get(job.name, ()))
-    if kept is not None:
+    uses = 0
+    if (own := state.run_indexes.get(job.name)) is not None:
+        uses, own.outdated = len(own.runs) - own.outdated, len(own.runs)
+    if (kept := state.ledger.get(job.name)) is not None:
         uses += kept.versions().count(job.version)
     if uses:
         state.versions[job.name, job.version] = PastVersion(job.spec, uses)

@@ -10,7 +10,7 @@ from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
-from tocsin_node.core.store.runs import drop_run
+from tocsin_node.core.store.runs import drop_index, drop_run
 from tocsin_node.core.store.state import State
 
 _K = TypeVar("_K", bound=Hashable)
@@ -70,13 +70,13 @@ def drop_job(state: State, name: str) -> None:
     for run in list(state.runs_by_job.get(name, ())):
         drop_run(state, run)
     job = state.jobs.pop(name)
-    state.alerts.raised.pop(name, None)
+    state.alerts.clear(name)
     state.tombstones.pop(name, None)
     _index_after(state, job, None)
     state.jobs_by_namespace[namespace_of(name)] -= 1
     state.due.leave(job)
     unindex_key(state, job)
-    state.run_indexes.pop(name, None)
+    drop_index(state, name)
     state.usage.payload_bytes -= len(job.payload)
     if (ledger := state.ledger.pop(name, None)) is not None:
         for version in ledger.versions():

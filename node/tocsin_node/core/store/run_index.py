@@ -14,6 +14,7 @@ from typing import ClassVar
 import msgspec
 
 from tocsin_node.core.model import Scope, ScopeKind
+from tocsin_node.core.store.counters import LeaseCounter
 
 OrderedSet = dict[str, None]
 # An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
@@ -28,7 +29,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     gate: ClassVar[None] = None
 
     name: str
-    namespace: str
+    namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
     runs: Names = ()  # all, in order of creation
     pending: Names = ()
@@ -38,6 +39,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     excluding: Names = ()  # active runs that allow no overlap
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()
+    outdated: int = 0  # how many of `runs` execute a past version of the job
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0

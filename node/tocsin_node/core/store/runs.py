@@ -78,10 +78,19 @@ def drop_run(state: State, name: str) -> None:
     unindex_run(state, own, run)
     own.runs = without(own.runs, name)
     state.usage.change_run(run, None)
-    leave_version(state, state.jobs[run.job], run.version)
+    if own.outdated:
+        release_version(state, run)
     state.changed_runs[name] = None
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
+
+
+def release_version(state: State, run: Run) -> None:
+    """Ends a run's reference to the version of its job that it executes."""
+    job = state.jobs[run.job]
+    if run.version != job.version:
+        state.run_indexes[run.job].outdated -= 1
+        leave_version(state, job, run.version)
 
 
 def index_run(state: State, own: RunIndex, run: Run) -> None:
@@ -91,6 +100,7 @@ def index_run(state: State, own: RunIndex, run: Run) -> None:
     alone = own.runs if type(own.runs) is tuple else (name,)  # a job's only run shares its tuple
     if run_state is _PENDING:
         state.waiting[name] = None
+        own.namespace.waiting += 1
         own.pending = added(own.pending, name) if own.pending else alone
         scheduled = run.origin.nominal_time_ms is not None and run.origin.cause is not _BACKFILL
         if scheduled and not stage.last_token:
@@ -104,9 +114,10 @@ def index_run(state: State, own: RunIndex, run: Run) -> None:
             own.excluding = added(own.excluding, name) if own.excluding else alone
         if run_state is _RETRY_WAIT:
             state.waiting[name] = None
+            own.namespace.waiting += 1
             return
         state.leases[name] = token = stage.last_token
-        queue, namespace = state.queue_leases[spec.queue], state.namespace_leases[own.namespace]
+        queue, namespace = state.queue_leases[spec.queue], own.namespace
         queue.held += 1
         namespace.held += 1
         own.held += 1
@@ -122,6 +133,7 @@ def index_run(state: State, own: RunIndex, run: Run) -> None:
         if run_state is _FAILED:
             own.failed = state.failed[run.job] = added(own.failed, name)
             state.failed_count += 1
+            own.namespace.failed += 1
         else:
             own.done = added(own.done, name) if own.done else alone
 
@@ -131,6 +143,7 @@ def unindex_run(state: State, own: RunIndex, run: Run) -> None:
     name, run_state = run.name, run.stage.state
     if run_state is _PENDING:
         del state.waiting[name]
+        own.namespace.waiting -= 1
         if len(own.pending) == 1:
             own.pending = own.scheduled = ()
             own.shuffled = False
@@ -143,12 +156,13 @@ def unindex_run(state: State, own: RunIndex, run: Run) -> None:
             own.active, own.excluding = without(own.active, name), without(own.excluding, name)
         if run_state is _RETRY_WAIT:
             del state.waiting[name]
+            own.namespace.waiting -= 1
             return
         del state.leases[name]
         spec = run.template
         own.held -= 1
         state.queue_leases.release(spec.queue)
-        state.namespace_leases.release(own.namespace)
+        own.namespace.held -= 1
         if spec.concurrency_key:
             state.key_leases.release(key_name(run.job, spec))
             unindex_stray(state, name)
@@ -159,6 +173,7 @@ def unindex_run(state: State, own: RunIndex, run: Run) -> None:
             return
         own.failed = without(own.failed, name)
         state.failed_count -= 1
+        own.namespace.failed -= 1
         if not own.failed:
             del state.failed[run.job]
 
@@ -166,13 +181,20 @@ def unindex_run(state: State, own: RunIndex, run: Run) -> None:
 def new_index(state: State, job: Job) -> RunIndex:
     """Creates a job's run index, which lasts until the job is removed."""
     name = job.name
-    namespace = state.namespace_leases[name.partition("/")[0]].scope[1]  # shares the string
+    namespace = state.namespace_leases[name.partition("/")[0]]
+    namespace.references += 1
     own = state.run_indexes[name] = RunIndex(name, namespace, job.template.max_concurrent_runs)
     return own
+
+
+def drop_index(state: State, job: str) -> None:
+    if (own := state.run_indexes.pop(job, None)) is not None:
+        own.namespace.references -= 1
+        state.namespace_leases.maybe_unused.append(own.namespace.scope[1])
 
 
 def scopes_of(state: State, run: Run) -> tuple[Scope, ...]:
     """What a run is counted in while it is held: the same from its making to its end."""
     own, key = state.run_indexes[run.job], key_scope(run.job, run.template)
-    scopes = (ScopeKind.QUEUE, run.template.queue), (ScopeKind.NAMESPACE, own.namespace), own.scope
+    scopes = (ScopeKind.QUEUE, run.template.queue), own.namespace.scope, own.scope
     return scopes if key is None else (*scopes, key)
