@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, calendars, checks, runs
-from tocsin_node.core.store.history import record_range
+from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import add_run, new_index, put_run
@@ -51,6 +51,7 @@ class _Prepared(msgspec.Struct, gc=False):
     decision: Decision  # the rest
     suffix: str = ""  # of run names
     begins: tuple[Origin, RunProgress] | None = None  # None without an occurrence
+    ledgers: LedgerCache = msgspec.field(default_factory=dict)
 
 
 def fire(state: State, command: Fire) -> Result:
@@ -189,8 +190,10 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
         # A run that its start deadline may still end is named, so that its range stays apart and
         # can become SKIPPED. When it has started or is cancelled, it gives the name up.
-        open_name = "" if spec.start_deadline_ms is None else run.name
-        record_range(state, job, occurrence_ms, occurrence_ms, 1, outcome=_RUN, run=open_name)
+        if spec.start_deadline_ms is None:
+            record_run(state, job, occurrence_ms, prepared.ledgers)
+        else:
+            _record(state, job, occurrence_ms, _RUN, run=run.name)
         if run.name not in state.runs:  # firing the same occurrence twice is a no-op
             add_run(state, own, run)
     return _covered_count(decision) if behind else 1

@@ -9,9 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span
-from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
+
+# Ledgers after one run, by the job's version and its shared ledger (or its anchor, without one).
+LedgerCache = dict[tuple[int, Ledger | int], Ledger]
+_RUN = Outcome.RUN
 
 
 def begin_ledger(state: State, name: str, floor_ms: int) -> None:
@@ -40,6 +44,25 @@ def record_range(
         leave_version(state, job, gone.version)
     if dropped and ledger.spans:
         _forget_spans(state, job, ledger)
+
+
+def record_run(state: State, job: Job, time_ms: int, cache: LedgerCache) -> None:
+    """Records that an occurrence ran. Jobs with the same single range share one ledger.
+
+    Args:
+        cache: valid for one nominal time within one entry.
+    """
+    key = job.version, state.ledger.get(job.name, job.anchor_time_ms)
+    if (after := cache.get(key)) is not None:
+        state.ledger[job.name] = after
+        return
+    record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
+    before, after = key[1], state.ledger[job.name]
+    # If the floor moved, versions of this job were released, which a cache hit would skip.
+    floor_ms = before if isinstance(before, int) else before.floor_ms
+    if after is not before and after.floor_ms == floor_ms and not after.older:
+        after.epoch = SHARED
+        cache[key] = after
 
 
 def rewrite_ranges(
