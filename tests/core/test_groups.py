@@ -168,3 +168,13 @@ def test_a_limit_of_one_holds_for_the_entry_that_removes_it(m: Machine, nodes: N
     removal = c.DeleteGate(m.request(), ScopeKind.QUEUE, "default", 0)
     m.apply(c.Grant(first, "w", "i"), removal, Grants("w", "i", others))
     assert list(m.state.leases) == [first]
+
+
+def test_jobs_share_a_ledger_until_their_histories_differ(m: Machine, nodes: Nodes) -> None:
+    for _ in range(2):
+        nodes.due()
+        nodes.finish()
+    assert len({id(m.state.ledger[name]) for name in NAMES}) == 1
+    m.now_ms += 10_000
+    nodes.fire(*NAMES[:2])
+    assert [m.state.ledger[name].count for name in NAMES] == [3, 3, 2, 2, 2, 2]
