@@ -75,6 +75,7 @@ def _reports(
             reports.successes.runs.append(run)
             reports.successes.fencing_tokens.append(lease.fencing_token)
             reports.successes.results.append(RESULT if "results" in traits else b"")
-            own = group.due_times_ms
-            note(run, lease.fencing_token, own[at] / 1_000 if own else due_s)
+            if own := group.due_time_indexes:
+                due_s = group.distinct_due_time[own[at]].ToMilliseconds() / 1_000
+            note(run, lease.fencing_token, due_s)
     return Frame(completions=reports)

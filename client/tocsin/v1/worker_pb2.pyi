@@ -599,8 +599,10 @@ class Assignments(_message.Message):
         HANDLERS_FIELD_NUMBER: _builtins.int
         QUEUES_FIELD_NUMBER: _builtins.int
         MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
-        ATTEMPT_TIMEOUTS_MS_FIELD_NUMBER: _builtins.int
-        DUE_TIMES_MS_FIELD_NUMBER: _builtins.int
+        ATTEMPT_TIMEOUT_INDEXES_FIELD_NUMBER: _builtins.int
+        DUE_TIME_INDEXES_FIELD_NUMBER: _builtins.int
+        DISTINCT_ATTEMPT_TIMEOUT_FIELD_NUMBER: _builtins.int
+        DISTINCT_DUE_TIME_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def common(self) -> Global___Assignments.Item:
             """What they have in common: an item without name of the run, payload and idempotency key."""
@@ -632,12 +634,20 @@ class Assignments(_message.Message):
             """Replaces `max_attempts`."""
 
         @_builtins.property
-        def attempt_timeouts_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """Replaces `attempt_timeout`, in milliseconds."""
+        def attempt_timeout_indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `attempt_timeout`, as an index into `distinct_attempt_timeout`."""
 
         @_builtins.property
-        def due_times_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """Replaces `due_time`, in milliseconds since the Unix epoch."""
+        def due_time_indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `due_time`, as an index into `distinct_due_time`."""
+
+        @_builtins.property
+        def distinct_attempt_timeout(self) -> _containers.RepeatedCompositeFieldContainer[_duration_pb2.Duration]:
+            """The distinct values that `attempt_timeout_indexes` refers to; not a column."""
+
+        @_builtins.property
+        def distinct_due_time(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
+            """The distinct values that `due_time_indexes` refers to; not a column."""
 
         def __init__(
             self,
@@ -649,12 +659,14 @@ class Assignments(_message.Message):
             handlers: _abc.Iterable[_builtins.str] | None = ...,
             queues: _abc.Iterable[_builtins.str] | None = ...,
             max_attempts: _abc.Iterable[_builtins.int] | None = ...,
-            attempt_timeouts_ms: _abc.Iterable[_builtins.int] | None = ...,
-            due_times_ms: _abc.Iterable[_builtins.int] | None = ...,
+            attempt_timeout_indexes: _abc.Iterable[_builtins.int] | None = ...,
+            due_time_indexes: _abc.Iterable[_builtins.int] | None = ...,
+            distinct_attempt_timeout: _abc.Iterable[_duration_pb2.Duration] | None = ...,
+            distinct_due_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["common", b"common"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeouts_ms", b"attempt_timeouts_ms", "common", b"common", "due_times_ms", b"due_times_ms", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_indexes", b"attempt_timeout_indexes", "common", b"common", "distinct_attempt_timeout", b"distinct_attempt_timeout", "distinct_due_time", b"distinct_due_time", "due_time_indexes", b"due_time_indexes", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

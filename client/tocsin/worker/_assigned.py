@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC
 
 from tocsin import _convert
 from tocsin.v1 import worker_pb2
@@ -32,9 +32,8 @@ _COLUMNS = {
     "handler": "handlers",
     "queue": "queues",
     "max_attempts": "max_attempts",
-    "due_time": "due_times_ms",
+    "due_time": "due_time_indexes",
 }
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _Group = worker_pb2.Assignments.Group
 _NO_GROUP = _Group()
 
@@ -60,7 +59,8 @@ class Terms:
         self.token = item.lease.fencing_token
         self.handlers = group.handlers[:] or [item.handler] * count
         self.duration = _convert.seconds(item.lease_duration)
-        own = [ms / 1_000 or math.inf for ms in group.attempt_timeouts_ms[:]]
+        distinct = [_convert.seconds(each) or math.inf for each in group.distinct_attempt_timeout]
+        own = [distinct[at] for at in group.attempt_timeout_indexes[:]]
         self.timeouts = own or [_convert.seconds(item.attempt_timeout) or math.inf] * count
         self.known: dict[str, object] = {"attempt": self.attempt, "fencing_token": self.token}
 
@@ -68,7 +68,7 @@ class Terms:
         """One of `FIELDS`, for the run at an index of the group."""
         if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
             own = column[index]
-            return _EPOCH + timedelta(milliseconds=own) if name == "due_time" else own
+            return self._group.distinct_due_time[own].ToDatetime(UTC) if name == "due_time" else own
         value = self.known[name] = FIELDS[name](self.item)
         return value
 

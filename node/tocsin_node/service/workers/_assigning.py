@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
+from typing import Any
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import JobSpec, Origin, RunProgress
@@ -16,7 +17,12 @@ _COLUMNS = {
     "handlers": "handler",
     "queues": "queue",
     "max_attempts": "retry.max_attempts",
-    "attempt_timeouts_ms": "attempt_timeout_ms",
+    "attempt_timeout_indexes": "attempt_timeout_ms",
+}
+# Columns of times hold indexes into these lists of distinct values.
+_TIMES = {
+    "attempt_timeout_indexes": "distinct_attempt_timeout",
+    "due_time_indexes": "distinct_due_time",
 }
 _column_values = attrgetter(*_COLUMNS.values())
 
@@ -54,11 +60,20 @@ def put_assignments(
             columns = dict(
                 zip(_COLUMNS, zip(*map(_column_values, specs), strict=True), strict=True)
             )
-            columns["due_times_ms"] = tuple([run.origin.due_time_ms for run in members])
+            columns["due_time_indexes"] = tuple([run.origin.due_time_ms for run in members])
             for name, values in columns.items():
                 if values.count(values[0]) < len(values):
-                    getattr(wire, name).extend(values)
+                    _put_column(wire, name, values)
     return size_bytes
+
+
+def _put_column(wire: worker_pb2.Assignments.Group, name: str, values: Sequence[Any]) -> None:
+    if name in _TIMES:
+        indexes: dict[int, int] = {}
+        values = [indexes.setdefault(ms, len(indexes)) for ms in values]
+        for ms in indexes:
+            getattr(wire, _TIMES[name]).add().FromMilliseconds(ms)
+    getattr(wire, name).extend(values)
 
 
 def _put_items(
