@@ -14,7 +14,7 @@ AXE = Path(__file__).parents[2] / ".tools/browser/node_modules/axe-core/axe.min.
 FLAGS = """--disable-gpu --disable-quic --no-first-run --disable-background-networking
     --disable-component-update --disable-sync --no-proxy-server"""
 LOOPBACK_ONLY = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-SCREENS = {"phone": (390, 800, "dark"), "desktop": (1360, 860, "light")}
+SCREENS = {"phone": (390, 800, "dark"), "desktop": (1360, 880, "light")}
 
 expect.set_options(timeout=30_000)
 
@@ -42,6 +42,11 @@ async def page(console_errors):
 
 
 @pytest.fixture
+def click(page):
+    return lambda name, role="button": page.get_by_role(role, name=name, exact=True).click()
+
+
+@pytest.fixture
 def inspect(page):
     """Checks the current page for accessibility and overflow, in both sizes and themes."""
     findings, axe = [], AXE.read_text()
@@ -52,6 +57,7 @@ def inspect(page):
         for screen, (width, height, scheme) in SCREENS.items():
             await page.set_viewport_size({"width": width, "height": height})
             await page.emulate_media(color_scheme=scheme)
+            await page.evaluate("scrollTo(0, 0)")
             if folder := os.environ.get("TOCSIN_SCREENSHOTS"):
                 await page.screenshot(path=f"{folder}/{name}-{screen}.png", full_page=True)
             findings.extend(f"{name}, {screen}: {each}" for each in await page.evaluate(PROBLEMS))

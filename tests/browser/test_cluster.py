@@ -28,12 +28,9 @@ def cluster(tmp_path):
         scratch.stop()
 
 
-async def test_create_follow_fix_and_fail_over(cluster, page, inspect, tmp_path):
+async def test_create_follow_fix_and_fail_over(cluster, page, inspect, click, tmp_path):
     scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
     heading, log = page.locator("h1"), page.locator("#log-text")
-
-    async def click(name, role="button"):
-        await page.get_by_role(role, name=name, exact=True).click()
 
     async def serving():
         return all("dashboard at" in scratch.tail(node, 200) for node in urls)
@@ -66,7 +63,7 @@ cat invoices.csv"""
     await expect(page.locator("#heading")).to_contain_text(MARKUP)
 
     await click("Trigger")
-    await expect(log).to_contain_text(f"exporting {MARKUP} ␛[31m")
+    await expect(log).to_contain_text(f"exporting {MARKUP} ^[[31m")
     await expect(heading).to_contain_text("Running")
     (tmp_path / "proceed").touch()
     await expect(log).to_contain_text("No such file")
@@ -107,6 +104,12 @@ cat invoices.csv"""
 
     await click("Log out")
     await expect(page).to_have_url(re.compile("/login$"))
+    bearer = {"Authorization": f"Bearer {ann.secret}"}
+    link = await page.request.post(f"{urls[third]}/login/link", data={}, headers=bearer)
+    await page.goto((await link.json())["url"])
+    await expect(heading).to_have_text("Overview")
+    await click("Log out")
+    await page.wait_for_url("**/login")
     await page.get_by_label("credential file").set_input_files(scratch.credentials)
     await click("Access log", "link")
     await expect(page.locator("tr", has_text="RetryRuns")).to_contain_text("ann")

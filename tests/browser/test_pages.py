@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.support.api import free_address
-from tocsin import Context, Cron, Job, MisfirePolicy, Permanent, Worker
+from tocsin import Context, Cron, Job, MisfirePolicy, RetryPolicy, Worker
 from tocsin.testing import Cluster
 from tocsin_node.alarms import Alarms
 from tocsin_node.web import backend
@@ -31,7 +31,7 @@ PAYMENTS = "billing/sync-payments"
 
 @pytest.fixture
 async def company(monkeypatch):
-    worker = Worker(queues=["billing", "data", "platform", "reports"], slots=2, worker_id="batch-1")
+    worker = Worker(queues=["billing", "data", "platform", "reports"], slots=1, worker_id="batch-1")
     errors = {}
     monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one
 
@@ -39,15 +39,21 @@ async def company(monkeypatch):
     async def work(ctx: Context, name: str):
         await cluster.sleep(Random(ctx.run).uniform(1, 3))
         if name in errors:
-            raise Permanent(errors[name][1], kind=errors[name][0])
+            raise errors[name].with_traceback(None)
 
-    async with Cluster.embedded(now=datetime.now(UTC) - timedelta(days=1)) as cluster:
+    start = datetime.now(UTC) - timedelta(days=1, minutes=7)
+    start = start.replace(minute=start.minute // 30 * 30 + 7)  # no job is due or running
+    async with Cluster.embedded(now=start) as cluster:
         client = cluster.client
         await cluster.serve(worker)
         for name, (cron, description) in JOBS.items():
             team = name.partition("/")[0]
             job = Job(name=name, handler="work", payload=Job.json(name=name), labels={"team": team})
-            job = replace(job, queue="gpu" if "model" in name else team)
+            job = replace(
+                job,
+                queue="gpu" if "model" in name else team,
+                retry_policy=RetryPolicy(max_attempts=1),
+            )
             scheduled = replace(job, schedules=[Cron(cron)], description=description)
             await client.apply_job(replace(scheduled, misfire_policy=MisfirePolicy.SKIP))
         await cluster.advance("8h")
@@ -65,10 +71,10 @@ async def company(monkeypatch):
                 after=[PAYMENTS],
             )
         )
-        errors["platform/backup"] = "OSError", "No space left on device: /var/backups"
+        errors["platform/backup"] = OSError("No space left on device: /var/backups")
         await cluster.advance("2h")
         for name in (PAYMENTS, "billing/invoices"):
-            errors[name] = "ConnectionError", "payments-db:5432 refused the connection"
+            errors[name] = ConnectionError("payments-db:5432 refused the connection")
         await cluster.advance("3h")
         monkeypatch.setattr(backend, "open_channel", lambda to, ca: cluster._embedded.wire.dial(to))
         address = free_address()
@@ -76,12 +82,9 @@ async def company(monkeypatch):
             yield f"http://{address}", client
 
 
-async def test_every_page(company, page, inspect):
-    url, client = company
+async def test_lists_and_bulk_actions(company, page, inspect, click):
+    url, _ = company
     main = page.locator("main")
-
-    async def click(name, role="button"):
-        await page.get_by_role(role, name=name, exact=True).click()
 
     await page.goto(url)
     await expect(main.locator("li", has_text="ConnectionError")).to_contain_text("2 jobs")
@@ -92,6 +95,7 @@ async def test_every_page(company, page, inspect):
         await click(name, "link")
         await expect(main).to_contain_text(text)
         await inspect(name.lower())
+    await page.get_by_label("Time zone").focus()
     await page.get_by_label("Time zone").select_option("Asia/Tokyo")
     await expect(main.locator("tbody tr").first).to_contain_text("09:00")
     await page.get_by_label("Time zone").select_option("UTC")
@@ -111,6 +115,10 @@ async def test_every_page(company, page, inspect):
     await click("Confirm")
     await expect(page.locator("#toast")).to_have_text("Triggered 1 job")
 
+
+async def test_timeline_backfill_and_editor(company, page, inspect, click):
+    url, client = company
+    main = page.locator("main")
     await page.goto(f"{url}/jobs/{PAYMENTS}")
     await expect(main.locator(".timeline a")).to_have_count(48)
     await main.locator(".timeline a").last.press("ArrowLeft")
@@ -142,4 +150,3 @@ async def test_every_page(company, page, inspect):
     await click("Overwrite their changes")
     await expect(page).to_have_url(re.compile(f"{PAYMENTS}$"))
     assert (await client.get_job(PAYMENTS)).schedules[0].time_zone == "America/New_York"
-    await page.close()

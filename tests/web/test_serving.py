@@ -16,6 +16,7 @@ from tests.support.web_cluster import web_cluster, with_web
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import Pool
 from tocsin._transport.credentials import SERVER_NAME
+from tocsin._transport.retry import Failure
 from tocsin.cli import cli
 from tocsin.v1 import access_pb2
 from tocsin_node import certs
@@ -98,15 +99,30 @@ async def test_browsers_and_workers_each_get_their_certificate(tmp_path):
 async def test_at_most_16_calls_are_in_flight_each_with_its_own_token(monkeypatch):
     active, counts = [], []
 
-    async def call(pool, method, request, **options):
+    async def call(pool, method, request, *rest, **options):
         active.append(request)
         await asyncio.sleep(0)
         counts.append(len(active))
         active.pop()
         return dict(pool._metadata())["authorization"]
 
-    monkeypatch.setattr(Pool, "call", call)
+    monkeypatch.setattr(Pool, "_try", call)
     backend = Backend(Settings(endpoints={"n1": free_address()}, listen=""))
     calls = (backend.call(str(number), access_pb2.WhoAmIRequest()) for number in range(50))
     assert await asyncio.gather(*calls) == [f"Bearer {number}" for number in range(50)]
     assert max(counts) == 16
+
+
+async def test_throttled_tokens_do_not_delay_a_valid_one(monkeypatch):
+    async def call(pool, *arguments, **options):
+        if dict(pool._metadata())["authorization"] == "Bearer valid":
+            return "answer"
+        return Failure("n1", "", "RESOURCE_EXHAUSTED", "OVERLOADED", retry_after=1)
+
+    monkeypatch.setattr(Pool, "_try", call)
+    backend = Backend(Settings(endpoints={"n1": free_address()}, listen=""))
+    request = access_pb2.WhoAmIRequest()
+    throttled = [asyncio.create_task(backend.call("wrong", request)) for _ in range(20)]
+    await asyncio.sleep(0)
+    assert await backend.call("valid", request) == "answer"
+    assert all(task.cancel() for task in throttled)

@@ -20,13 +20,16 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from tocsin._transport.channel import Nodes, Pool, Stubs, open_channel
+from tocsin._transport.retry import Failure
 from tocsin.errors import Overloaded
+from tocsin.v1 import access_pb2
 from tocsin_node.web.settings import Settings
 
 CALLS_MAX = 16
 TIMEOUT_S = 10.0
 DISCOVER_EVERY_S = 10.0
 
+_BUSY = "the web server is busy; retry later"
 _token: ContextVar[str] = ContextVar("token")
 
 
@@ -34,9 +37,9 @@ class Backend:
     """The cluster's API. The type of a request selects its method. Failures raise ApiError."""
 
     def __init__(self, settings: Settings) -> None:
-        self._leader = _SharedPool(settings)
-        self._followers = _FollowerPool(settings)
         self._slots = asyncio.Semaphore(CALLS_MAX)
+        self._leader = _SharedPool(settings, self._slots)
+        self._followers = _FollowerPool(settings, self._slots)
 
     @property
     def nodes(self) -> dict[str, str]:
@@ -54,18 +57,19 @@ class Backend:
         """Makes a unary call, with retries. `follower` or `stale_ok` sends it to a follower."""
         stale_ok = node is None and getattr(request, "stale_ok", follower)
         pool = self._followers if stale_ok else self._leader
-        async with self._slot():
-            with _acting_as(token):
-                method = _method(request.DESCRIPTOR)
-                response = await pool.call(method, request, within=within, node=node)
-                await pool.follow_members()
-                return response
+        with _acting_as(token):
+            method = _method(request.DESCRIPTOR)
+            response = await pool.call(method, request, within=within, node=node)
+            await pool.follow_members()
+            return response
 
     async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any, None]:
         """Reads a watch, reopening it with `request()` when it breaks.
 
         It counts as a call in flight until its first message.
         """
+        if token:  # An invalid one must not hold a slot while it is throttled.
+            await self.call(token, access_pb2.WhoAmIRequest(), follower=True)
         opened = self._followers.stream(_method(request().DESCRIPTOR), request, within=TIMEOUT_S)
         slot: contextlib.AbstractAsyncContextManager[None] = self._slot()
         async with contextlib.aclosing(cast("AsyncGenerator[Any, None]", opened)) as messages:
@@ -86,7 +90,7 @@ class Backend:
             async with asyncio.timeout(TIMEOUT_S):
                 await self._slots.acquire()
         except TimeoutError:
-            raise Overloaded("the web server is busy; retry later", reason="OVERLOADED") from None
+            raise Overloaded(_BUSY, reason="OVERLOADED") from None
         try:
             yield
         finally:
@@ -96,9 +100,10 @@ class Backend:
 class _SharedPool(Pool):
     """A pool whose calls carry the current user's token."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, slots: asyncio.Semaphore) -> None:
         super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id))
         self.tells = False
+        self._slots = slots
         self._read_ca = settings.ca
         self._ca = settings.ca() if settings.ca else None
         self._discover_at = time.monotonic() + DISCOVER_EVERY_S
@@ -110,7 +115,22 @@ class _SharedPool(Pool):
         """Learns of added and removed nodes. That needs a token, so it follows a user's call."""
         if self._read_ca and time.monotonic() >= self._discover_at:
             self._discover_at = time.monotonic() + DISCOVER_EVERY_S
-            await self._discover()
+            async with self._slots:
+                await self._discover()
+
+    async def _try(
+        self, method: Any, request: Any, node: str, within: float, *, pinned: bool
+    ) -> Any:
+        """Holds no slot between tries, so throttled invalid tokens cannot occupy them all."""
+        try:
+            async with asyncio.timeout(within):
+                await self._slots.acquire()
+        except TimeoutError:
+            return Failure(node, self.nodes[node], "RESOURCE_EXHAUSTED", "OVERLOADED", _BUSY)
+        try:
+            return await super()._try(method, request, node, within, pinned=pinned)
+        finally:
+            self._slots.release()
 
     def _refresh_credentials(self) -> None:
         if self._read_ca and (ca := self._read_ca()) != self._ca:

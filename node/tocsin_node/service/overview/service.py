@@ -16,7 +16,13 @@ from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
 from tocsin_node.service import _convert
 from tocsin_node.service._filters import job_filter
-from tocsin_node.service._pages import Slices, SortedNames, decode_token, encode_token
+from tocsin_node.service._pages import (
+    SORTED_AT_ONCE,
+    Slices,
+    SortedNames,
+    decode_token,
+    encode_token,
+)
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -68,7 +74,9 @@ class OverviewService(ServiceBase):
         await self._fresh(request.stale_ok, context)
         state, clock, pace = self._replica.state, self._replica.clock, self._slices.begin()
         response, end_ms = pb.SearchJobsResponse(), clock.elapsed_ms() + SEARCH_MS
-        for batch in self._batches(prefixes, after):
+        few_failed = failing and len(state.failed) <= SORTED_AT_ONCE
+        index = SortedNames(state.failed) if few_failed else self._names()
+        for batch in _batches(index, prefixes, after):
             for name in _candidates(state, batch, words, failing=failing):
                 job = state.job(name)
                 if job is None or not wanted.matches(job, state):
@@ -118,7 +126,7 @@ class OverviewService(ServiceBase):
         async def compute() -> Message:
             state = self._replica.state
             scanner = begin(state, self._replica.clock.now_ms())
-            names = chain.from_iterable(self._batches(prefixes))
+            names = chain.from_iterable(_batches(self._names(), prefixes))
             await self._slices.begin().run(scanner.scan(filter(None, map(state.job, names))))
             return scanner.response()
 
@@ -126,16 +134,17 @@ class OverviewService(ServiceBase):
         key = type(request), prefixes, context.caller.scopes[Role.OPERATOR]
         return await self._scans.result(key, compute)
 
-    def _batches(self, prefixes: Sequence[str], after: str = "") -> Iterator[list[str]]:
-        """The job names that have one of the sorted prefixes, in order."""
-        for prefix in prefixes:
-            cursor = max(prefix, after)
-            while names := self._names().after(cursor, most=NAMES_AT_ONCE):
-                if not names[0].startswith(prefix):
-                    break
-                if not (cursor := names[-1]).startswith(prefix):
-                    names = [name for name in names if name.startswith(prefix)]
-                yield names
+
+def _batches(index: SortedNames, prefixes: Sequence[str], after: str = "") -> Iterator[list[str]]:
+    """The job names that have one of the sorted prefixes, in order."""
+    for prefix in prefixes:
+        cursor = max(prefix, after)
+        while names := index.after(cursor, most=NAMES_AT_ONCE):
+            if not names[0].startswith(prefix):
+                break
+            if not (cursor := names[-1]).startswith(prefix):
+                names = [name for name in names if name.startswith(prefix)]
+            yield names
 
 
 def _prefixes(parent: str, caller: Caller, faults: Violations) -> tuple[str, ...]:

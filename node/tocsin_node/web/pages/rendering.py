@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import jinja2
@@ -14,10 +14,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from jinja2.runtime import Context
 from markupsafe import Markup
 
-from tocsin._specs.times import shown_elapsed
-
-_VISIBLE = {
-    **{code: 0x2400 + code for code in range(32) if chr(code) not in "\t\n\r"},
+_VISIBLE: dict[int, str | int] = {
+    **{code: f"^{chr(64 + code)}" for code in range(32) if chr(code) not in "\t\n\r"},
     # C1 controls, bidirectional overrides and lone surrogates.
     **dict.fromkeys((*range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0xD800, 0xE000)), 0xFFFD),
     **dict.fromkeys(range(0x2066, 0x206A), 0xFFFD),
@@ -58,7 +56,13 @@ def _elapsed(value: Duration | float) -> str:
     seconds = value.ToMilliseconds() / 1000 if isinstance(value, Duration) else value
     if 0 <= seconds < 1:
         return f"{seconds * 1000:.0f}ms"
-    return shown_elapsed(timedelta(seconds=seconds))
+    if seconds < 60:
+        return f"{seconds:.3g}s"
+    minutes, seconds = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    if hours >= 24:
+        return f"{hours // 24}d {hours % 24}h"
+    return f"{hours}h {minutes}m" if hours else f"{minutes}m {seconds}s"
 
 
 @jinja2.pass_context

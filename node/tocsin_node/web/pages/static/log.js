@@ -7,7 +7,7 @@ const MATCHES_MAX = 1000;
 const visible = (text) =>
   text
     .replace(/\r\n?/g, "\n")
-    .replace(/[\0-\x08\x0b-\x1f]/g, (control) => String.fromCharCode(0x2400 + control.charCodeAt(0)))
+    .replace(/[\0-\x08\x0b-\x1f]/g, (control) => "^" + String.fromCharCode(64 + control.charCodeAt(0)))
     .replace(/[\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g, "\ufffd");
 
 export function startLog() {

@@ -9,11 +9,15 @@ if ($("#login")) startLogin($("#login"));
 if ($("#editor")) startEditor($("#editor"));
 if ($("#log")) startLog();
 
-const zones = new Set(["UTC", Intl.DateTimeFormat().resolvedOptions().timeZone, ...Intl.supportedValuesOf("timeZone")]);
-for (const list of [$("#zone"), $("#zones")]) {
-  list?.append(...[...zones].filter((zone) => zone !== list.value).map((zone) => new Option(zone)));
+function listZones(field) {
+  const list = field.list ?? field;
+  if (list.options.length > 1) return;
+  const zones = new Set(["UTC", Intl.DateTimeFormat().resolvedOptions().timeZone, ...Intl.supportedValuesOf("timeZone")]);
+  zones.delete(list.value);
+  list.append(...[...zones].map((zone) => new Option(zone)));
 }
 
+for (const type of ["focusin", "pointerdown"]) on(type, "#zone, [list=zones]", listZones);
 on("change", "#zone", (select) => {
   setCookie("zone", select.value);
   if ($("[type=datetime-local]")) location.reload();
