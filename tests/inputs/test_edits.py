@@ -9,7 +9,7 @@ import click
 import pytest
 
 from tocsin import Cron, Every, Job
-from tocsin.errors import Conflict
+from tocsin.errors import Conflict, InvalidArgument
 
 CREATE = (
     "job create a --cron '30 2 * * *' --tz Europe/Berlin --dst-gap skip --queue slow --jitter 1m"
@@ -156,3 +156,16 @@ def test_commands_that_store_a_schedule_explain_it(run):
     notes = run("job update a --cron '0 0 9 ? * 2-6' --cron-dialect quartz --overlap allow").stderr
     assert notes == "default/a runs at 09:00 every Monday to Friday, UTC\n"
     assert "restart at 0" in run("crontab import tab --tz UTC", {"tab": "*/7 * * * * x\n"}).stderr
+
+
+def test_a_viewers_copy_of_a_job_cannot_erase_its_payload(client):
+    stored = client.apply_job(Job(name="a", handler="h", payload=b'{"a": 1}')).job
+    copy = replace(stored, payload=b"", payload_hidden=True)
+    with pytest.raises(InvalidArgument, match="read by a viewer"):
+        client.apply_job(copy)
+    for _ in range(2):  # the second batch is sent by column
+        other = Job(name="b", handler="h")
+        results = client.apply_jobs([other, copy, replace(other, name="c", payload_hidden=True)])
+        assert ["read by a viewer" in each.message for each in results] == [False, True, True]
+    assert client.get_job("a").payload == stored.payload
+    assert client.apply_job(replace(copy, payload=b"{}")).job.payload == b"{}"

@@ -73,7 +73,14 @@ def to_job(job: Job) -> job_pb2.Job:
 
 def definition_of(job: Job) -> bytes:
     """A job on the wire, without its name and its payload: equal bytes for jobs defined alike."""
-    if job.etag or job.labels or job.exclusions or job.notify or job.retry_policy:
+    if (
+        job.etag
+        or job.labels
+        or job.exclusions
+        or job.notify
+        or job.retry_policy
+        or job.payload_hidden
+    ):
         message = job_pb2.Job()
         _write_definition(job, message)
         return message.SerializeToString(deterministic=True)
@@ -84,6 +91,8 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
     message.MergeFromString(_definition(tuple(job.schedules), _common(job)))
     if job.etag:
         message.etag = job.etag
+    if job.payload_hidden and not job.payload:
+        message.payload_hidden = True  # so that the cluster rejects it
     if job.labels:
         message.labels.update(job.labels)
     if job.exclusions:

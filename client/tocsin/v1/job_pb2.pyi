@@ -400,7 +400,7 @@ class Job(_message.Message):
     last_run_state: _run_pb2.RunState.ValueType
     """SUCCEEDED, FAILED or CANCELLED; unspecified without a `last_run`. Out."""
     payload_hidden: _builtins.bool
-    """`payload` was removed because the caller is only a viewer. Out."""
+    """`payload` was removed because the caller is only a viewer. Writes reject such a copy. Out."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """0..16; none: runs only when triggered. Times where several meet are one occurrence."""

@@ -129,6 +129,12 @@ def job_spec(
 
     Fields that the server sets are ignored, so that a job that was read can be sent back.
     """
+    if job.payload_hidden:
+        faults.add(
+            f"{field}.payload_hidden",
+            "this copy was read by a viewer and lacks its payload; read the job as an operator, "
+            "or set the payload and clear this field",
+        )
     handler = job.handler
     if not HANDLER.fullmatch(handler):
         faults.expected(f"{field}.handler", handler, "1 to 128 of A-Z a-z 0-9 . _ : -; required")
