@@ -449,7 +449,7 @@ MUTATIONS = (
     Mutation(
         "an occurrence is covered by a run of another definition",
         occurrences._covering,
-        "_executed_alike(state.spec_of(run), job.spec)",
+        "checks.executed_alike(state.spec_of(run), job.spec)",
         "True",
     ),
     # -- jobs, requests, retention

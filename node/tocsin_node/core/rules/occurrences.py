@@ -17,7 +17,6 @@ from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
 from tocsin_node.core.model import (
     Cause,
     Job,
-    JobSpec,
     Origin,
     Outcome,
     Overlap,
@@ -236,30 +235,13 @@ def _covering(state: State, job: Job, own: RunIndex) -> str | None:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
     for name in newest_first:
         run = state.runs[name]
-        if run.version == job.version or _executed_alike(state.spec_of(run), job.spec):
+        if run.version == job.version or checks.executed_alike(state.spec_of(run), job.spec):
             return name
     return None
 
 
 def _place(state: State, name: str) -> tuple[int, str]:
     return state.runs[name].nominal_time_ms or 0, name
-
-
-def _executed_alike(made: JobSpec, present: JobSpec) -> bool:
-    """Whether two definitions differ at most in when the job fires, not in what a run then does."""
-    return made is present or present == replace(
-        made,
-        schedules=present.schedules,
-        overlap=present.overlap,
-        misfire=present.misfire,
-        misfire_grace_ms=present.misfire_grace_ms,
-        catchup_limit=present.catchup_limit,
-        jitter_ms=present.jitter_ms,
-        max_runs=present.max_runs,
-        exclusions=present.exclusions,
-        on_excluded=present.on_excluded,
-        calendars=present.calendars,
-    )
 
 
 def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Origin, RunProgress]:

@@ -399,8 +399,10 @@ def cannot_retry(state: State, name: str) -> Reason | None:
 def _requeue(state: State, run: Run, current_definition: bool) -> None:
     job, again = state.jobs[run.job], anew(state, run)
     if current_definition and run.version != job.version:
-        # The new handler or payload may not understand the old one's checkpoint.
-        again = replace(changed(again, checkpoint=b""), version=job.version, template=job.template)
+        if run.checkpoint and not checks.executed_alike(state.spec_of(run), job.spec):
+            # The new handler or payload may not understand the old one's checkpoint.
+            again = changed(again, checkpoint=b"")
+        again = replace(again, version=job.version, template=job.template)
         release_version(state, run)
     put_run(state, again)
 
