@@ -483,7 +483,7 @@ MUTATIONS = (
     Mutation(
         "a definition goes while a run has it",
         run_store.drop_run,
-        "leave_version(state, state.jobs[run.job], run.version)",
+        "release_version(state, run)",
         "state.versions.pop((run.job, run.version), None)",
     ),
     Mutation("time goes back", State.begin_entry, "max(self.time_ms, stamp_ms)", "stamp_ms"),
