@@ -1,0 +1,213 @@
+"""Reads cluster.yaml, applies environment overrides and checks settings against each other."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from tocsin._input.documents import read, with_lines
+from tocsin._input.files import FileError, read_text
+from tocsin._input.tree import Fault, Tree, shown
+from tocsin_node.config._errors import ConfigError, SectionT, unknown_key, validated
+from tocsin_node.config._model import SCHEMA_VERSION, Config
+from tocsin_node.config._nodes import read_nodes
+from tocsin_node.config._sections import (
+    SECTIONS,
+    AuthConfig,
+    LeasesConfig,
+    LimitsConfig,
+    LogConfig,
+    RaftConfig,
+    RetryConfig,
+    SchedulerConfig,
+    WebConfig,
+)
+from tocsin_node.config._values import (
+    mismatch,
+    read_folder,
+    read_name,
+)
+
+ENVIRONMENT_PREFIX = "TOCSIN_"
+
+
+REQUIRED_KEYS = {
+    "version": f"Version of the file format. Must be {SCHEMA_VERSION}.",
+    "cluster_id": "Name of the cluster: 1 to 63 of `a-z 0-9 . _ -`, starting with a letter or "
+    "digit. Nodes reject peers and data directories that have a different one.",
+    "nodes": "List of 1, 3, 5 or 7 nodes. Three tolerate one failure, five tolerate two.",
+    "data_dir": "Directory for the log and snapshots, absolute or relative to this file. "
+    "Each node uses `data_dir/<id>`.",
+}
+_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS, "auth")
+
+
+def load(path: str | os.PathLike[str], env: Mapping[str, str] = os.environ) -> Config:
+    """Reads a cluster.yaml and the overrides in the environment.
+
+    Raises:
+        ConfigError: with every fault of the file and of the overrides.
+    """
+    file = Path(os.path.abspath(path))
+    return parse(_read_file(file), path=file, env=env)
+
+
+def load_auth(path: Path) -> AuthConfig:
+    """Reads only `auth:`, so that a wrong value elsewhere does not delay a revocation.
+
+    Raises:
+        ConfigError: the section is missing or invalid.
+    """
+    return _parse_auth(_read_file(path), path)
+
+
+@functools.lru_cache(maxsize=1)  # The file is polled and rarely changes.
+def _parse_auth(text: str, path: Path) -> AuthConfig:
+    tree, faults = read(text)
+    auth = None if faults else _auth(tree.get("auth") if isinstance(tree, dict) else None, faults)
+    if auth is None:
+        raise ConfigError(str(path), with_lines(text, faults))
+    return auth
+
+
+def _read_file(file: Path) -> str:
+    try:
+        return read_text(file, "a cluster file")
+    except FileError as error:
+        fault = Fault("", f"cannot be read ({error.reason}), expected a cluster.yaml: pass -c FILE")
+        raise ConfigError(str(file), [fault]) from error
+
+
+def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
+    """Reads the text of a cluster.yaml; a relative data_dir is relative to the folder of path.
+
+    Raises:
+        ConfigError: with every fault of the text and of the overrides.
+    """
+    tree, faults = read(text)
+    if not isinstance(tree, dict):
+        if not faults:
+            faults.append(Fault("", f"got {shown(tree)}, expected the keys {', '.join(_TOP_KEYS)}"))
+        raise ConfigError(str(path), with_lines(text, faults))
+    _override(tree, env, faults)
+    _check_keys(tree, faults)
+    if tree.get("version") != SCHEMA_VERSION:
+        faults.append(Fault("version", mismatch(tree.get("version"), SCHEMA_VERSION)))
+    cluster_id = _text(tree, "cluster_id", read_name, faults)
+    nodes = read_nodes(tree.get("nodes"), faults, secured="auth" in tree)
+    data_dir = _text(tree, "data_dir", read_folder, faults)
+    raft = _section(tree, "raft", RaftConfig, faults)
+    scheduler = _section(tree, "scheduler", SchedulerConfig, faults)
+    leases = _section(tree, "leases", LeasesConfig, faults)
+    retry = _section(tree, "retry", RetryConfig, faults)
+    limits = _section(tree, "limits", LimitsConfig, faults)
+    log = _section(tree, "log", LogConfig, faults)
+    auth = _auth(tree["auth"], faults) if "auth" in tree else None
+    if auth is not None and raft.certs is None and not faults:
+        # Otherwise each host would create its own CA, and no two nodes would trust each other.
+        expected = "the certificate folder, which auth requires; see tocsin cluster init"
+        faults.append(Fault("raft.certs", mismatch(None, expected)))
+    web = _section(tree, "web", WebConfig, faults)
+    if web.hosts and "auth" not in tree:
+        faults.append(Fault("web.hosts", "requires auth; see tocsin cluster init"))
+    if web.key and not web.cert:
+        faults.append(Fault("web.key", "requires web.cert"))
+    _check_raft(raft, faults)
+    if retry.initial_ms > retry.max_ms:
+        faults.append(
+            Fault("retry.initial", f"got {retry.initial_ms}ms, expected at most retry.max")
+        )
+    if limits.jobs_per_namespace > limits.jobs:
+        found = f"got {limits.jobs_per_namespace}, expected at most limits.jobs ({limits.jobs})"
+        faults.append(Fault("limits.jobs_per_namespace", found))
+    if faults:
+        raise ConfigError(str(path), with_lines(text, faults))
+    return Config(
+        path=path,
+        cluster_id=cluster_id,
+        nodes=tuple(nodes),
+        data_dir=Path(os.path.abspath(path.parent / data_dir)),
+        raft=raft,
+        scheduler=scheduler,
+        leases=leases,
+        retry=retry,
+        limits=limits,
+        log=log,
+        auth=auth,
+        web=web,
+    )
+
+
+def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]) -> None:
+    """Puts what the environment says in place of what the file says.
+
+    Only names that can be meant for this file are taken: TOCSIN_DATA_DIR, and those with a double
+    underscore. Other TOCSIN_ names belong to the client and to running jobs.
+    """
+    for variable in sorted(env):
+        keys = variable.removeprefix(ENVIRONMENT_PREFIX).lower().split("__")
+        if not variable.startswith(ENVIRONMENT_PREFIX):
+            continue
+        if len(keys) == 1 and keys[0] != "data_dir":
+            continue
+        if len(keys) > 2 or (len(keys) == 2 and keys[0] not in SECTIONS):
+            expected = ", ".join(f"{ENVIRONMENT_PREFIX}{key.upper()}__..." for key in SECTIONS)
+            faults.append(Fault(variable, f"got an unknown setting, expected {expected}"))
+            continue
+        value, value_faults = read(env[variable])
+        faults.extend(Fault(variable, fault.message) for fault in value_faults)
+        section = tree
+        if len(keys) == 2:
+            inner = tree.get(keys[0])
+            if inner is None:
+                inner = tree[keys[0]] = {}
+            if not isinstance(inner, dict):
+                continue  # reported as a fault of the section itself
+            section = inner
+        section[keys[-1]] = value
+
+
+def _check_keys(tree: dict[str, Tree], faults: list[Fault]) -> None:
+    for key in tree:
+        if key not in _TOP_KEYS:
+            faults.append(Fault(key, unknown_key(key, _TOP_KEYS)))
+
+
+def _text(
+    tree: dict[str, Tree], key: str, reader: Callable[[object], str], faults: list[Fault]
+) -> str:
+    """The text of a key; beside a fault, which ends the reading, any text will do."""
+    try:
+        return reader(tree.get(key))
+    except ValueError as error:
+        faults.append(Fault(key, str(error)))
+        return ""
+
+
+def _section(
+    tree: dict[str, Tree], key: str, model: type[SectionT], faults: list[Fault]
+) -> SectionT:
+    """The section of a key; beside a fault, which ends the reading, its defaults stand in."""
+    # A section whose every line is commented out reads as nothing, and means its defaults.
+    raw = tree.get(key)
+    found = validated(model, {} if raw is None else raw, key, faults)
+    return model.model_validate({}) if found is None else found
+
+
+def _auth(raw: Tree, faults: list[Fault]) -> AuthConfig | None:
+    return validated(AuthConfig, raw if isinstance(raw, dict) else {}, "auth", faults)
+
+
+def _check_raft(raft: RaftConfig, faults: list[Fault]) -> None:
+    # Three heartbeats must fit in the shortest election timeout, so that one lost frame, or a slow
+    # loop pass, does not depose a healthy leader.
+    if raft.heartbeat_interval_ms * 3 >= raft.election_timeout_ms[0]:
+        faults.append(
+            Fault(
+                "raft.heartbeat_interval",
+                f"got {raft.heartbeat_interval_ms}ms, expected less than a third of the shortest "
+                f"election timeout ({raft.election_timeout_ms[0]}ms)",
+            )
+        )

@@ -1,0 +1,112 @@
+"""The validated configuration of a cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tocsin._transport.addresses import split_address
+from tocsin_node.config._errors import UnknownNode
+from tocsin_node.config._sections import (
+    SECTIONS,
+    AuthConfig,
+    LeasesConfig,
+    LimitsConfig,
+    LogConfig,
+    NodeConfig,
+    RaftConfig,
+    RetryConfig,
+    SchedulerConfig,
+    WebConfig,
+)
+
+SCHEMA_VERSION = "1"
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """One cluster.yaml, checked; see the sections for units.
+
+    Attributes:
+        path: the file it was read from, absolute.
+        data_dir: absolute; each node keeps its own below, see node_data_dir.
+    """
+
+    path: Path
+    cluster_id: str
+    nodes: tuple[NodeConfig, ...]
+    data_dir: Path
+    raft: RaftConfig
+    scheduler: SchedulerConfig
+    leases: LeasesConfig
+    retry: RetryConfig
+    limits: LimitsConfig
+    log: LogConfig
+    auth: AuthConfig | None = None
+    web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
+
+    @property
+    def node_ids(self) -> tuple[str, ...]:
+        return tuple(node.id for node in self.nodes)
+
+    @property
+    def founder_ids(self) -> tuple[str, ...]:
+        """The initial members. The current ones are in the Raft log."""
+        return tuple(node.id for node in self.nodes if not node.added)
+
+    def advertised(self) -> dict[str, dict[str, str]]:
+        """Addresses by node id and listener."""
+        return {node.id: node.advertised for node in self.nodes}
+
+    def node(self, node_id: str) -> NodeConfig:
+        """The node of that id.
+
+        Raises:
+            UnknownNode: the file does not list it; names those it lists.
+        """
+        for node in self.nodes:
+            if node.id == node_id:
+                return node
+        raise UnknownNode(str(self.path), node_id, self.node_ids)
+
+    @property
+    def certs_dir(self) -> Path:
+        """The folder of the nodes' certificates: raft.certs, else data_dir/certs."""
+        if self.raft.certs is None:
+            return self.data_dir / "certs"
+        return self.path.parent / self.raft.certs
+
+    def node_data_dir(self, node_id: str) -> Path:
+        """The folder that belongs to one node alone: data_dir/<node id>."""
+        return self.data_dir / self.node(node_id).id
+
+    def as_file(self) -> dict[str, Any]:
+        """The effective configuration as it is written in a cluster file."""
+        return {
+            "version": int(SCHEMA_VERSION),
+            "cluster_id": self.cluster_id,
+            "nodes": [node.as_file() for node in self.nodes],
+            "data_dir": str(self.data_dir),
+            **{name: getattr(self, name).as_file() for name in SECTIONS},
+            **({"auth": self.auth.as_file()} if self.auth else {}),
+        }
+
+    def hosts(self) -> dict[str, list[str]]:
+        """The advertised host names and IP addresses by node id."""
+        return {
+            node.id: sorted({split_address(address)[0] for address in node.advertised.values()})
+            for node in self.nodes
+        }
+
+    def raft_addresses(self) -> dict[str, str]:
+        """Raft addresses by node id, this node among them."""
+        return {node.id: node.raft_address for node in self.nodes}
+
+    def web_urls(self) -> dict[str, str]:
+        """Web URLs by node id, for the nodes that have one."""
+        return {node.id: node.web_url for node in self.nodes if node.web_address}
+
+    def api_addresses(self) -> dict[str, str]:
+        """API addresses by node id."""
+        return {node.id: node.api_address for node in self.nodes}
