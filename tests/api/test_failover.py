@@ -8,7 +8,8 @@ import pytest
 
 from tests.support.api import DEADLINE_S, config, create, refusal, running, until
 from tocsin import AsyncClient, RunState, Worker
-from tocsin._transport import channel, retry, search
+from tocsin._transport import retry, search
+from tocsin._transport.channel import _grpc, _pool
 from tocsin.v1 import cluster_pb2, job_pb2, worker_pb2
 from tocsin.worker import _connection
 from tocsin_node.api import forwarder, relay
@@ -73,15 +74,15 @@ class Network:
 async def net(tmp_path, monkeypatch):
     # No timeout can rescue a test: only the mechanism under test can.
     monkeypatch.setattr(retry, "TRY_TIMEOUT", 600)
-    monkeypatch.setattr(channel, "STREAM_SILENCE_MAX", 600)
+    monkeypatch.setattr(_pool, "STREAM_SILENCE_MAX", 600)
     monkeypatch.setattr(_connection, "SILENCE_MAX", 600)
     monkeypatch.setattr(_connection, "FIRST_FRAME_WITHIN", 600)
-    options = [o for o in channel.CHANNEL_OPTIONS if "keepalive" not in o[0] and "ping" not in o[0]]
-    monkeypatch.setattr(channel, "CHANNEL_OPTIONS", options)
+    options = [o for o in _grpc.CHANNEL_OPTIONS if "keepalive" not in o[0] and "ping" not in o[0]]
+    monkeypatch.setattr(_grpc, "CHANNEL_OPTIONS", options)
     async with running(config(tmp_path, 3)) as cluster:
         network = Network(cluster)
-        real = channel.open_channel
-        for module, blocked in ((channel, lambda: network.firewalled), (forwarder, lambda: False)):
+        real = _pool.open_channel
+        for module, blocked in ((_pool, lambda: network.firewalled), (forwarder, lambda: False)):
             routes = {
                 address: await network.proxy(node_id, blocked=blocked)
                 for node_id, address in cluster.config.api_addresses().items()

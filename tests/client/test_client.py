@@ -20,7 +20,7 @@ import pytest
 import tocsin
 from tocsin import _convert
 from tocsin._transport import channel, retry
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Pool, _pool
 from tocsin.client import _jobs
 from tocsin.v1 import job_pb2, run_pb2, worker_pb2
 
@@ -480,11 +480,9 @@ def test_schedules_refuse_what_cannot_be_meant() -> None:
 
 
 async def test_a_repeated_change_says_when_it_was_first_sent(monkeypatch: Any) -> None:
-    from tocsin._transport import channel
-
     now = [1_700_000_000_000_000_000]
-    monkeypatch.setattr(channel.time, "time_ns", lambda: now[0])
-    monkeypatch.setattr(channel, "SENT_MAX", 2)
+    monkeypatch.setattr(_pool.time, "time_ns", lambda: now[0])
+    monkeypatch.setattr(_pool, "SENT_MAX", 2)
     pool = channel.Pool({"n1": "127.0.0.1:1"})
     change = job_pb2.TriggerJobRequest(name="a", request_id="one")
     first = pool._first_sent(change)

@@ -20,36 +20,29 @@ import os
 import random
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc
-from google.protobuf.duration_pb2 import Duration
-from google.rpc import error_details_pb2, status_pb2
-from grpc_status import rpc_status
+from google.rpc import status_pb2
 
-from tocsin._transport import dev_folder, discovery
+from tocsin._transport import discovery
 from tocsin._transport import retry as _retry
-from tocsin._transport.credentials import SERVER_NAME, CredentialFile
-from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
+from tocsin._transport.channel._endpoints import Nodes
+from tocsin._transport.channel._grpc import (
+    Stubs,
+    open_channel,
+)
+from tocsin._transport.channel._status import refuse_too_large, with_details, with_error_details
+from tocsin._transport.channel._stream import SessionStream, TriggerStream
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin._transport.search import LEADER_ADDRESS, LEADER_ID, TERM, find_successor, headers
-from tocsin.errors import ApiError, ConfigError, InvalidArgument
+from tocsin.errors import ApiError
 from tocsin.v1 import (
-    access_pb2_grpc,
-    calendar_pb2_grpc,
     cluster_pb2,
-    cluster_pb2_grpc,
-    fence_pb2_grpc,
-    job_pb2,
-    job_pb2_grpc,
-    queue_pb2_grpc,
-    run_pb2_grpc,
-    worker_pb2,
-    worker_pb2_grpc,
 )
 
 if TYPE_CHECKING:
@@ -57,145 +50,20 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("tocsin")
 
-MESSAGE_BYTES_MAX = 4 * 1024 * 1024
-ENDPOINTS_VARIABLE = "TOCSIN_ENDPOINTS"
-ENDPOINTS_FILE = "cluster.yaml"  # in the working directory, when nothing else is said
+
 DOWNLOAD_SILENCE_MAX = 600.0  # seconds; a node writes all of a backup before it sends any
 STREAM_SILENCE_MAX = 12.0  # seconds; a watch sends something at least every 5
 WATCH_HEARTBEAT = 2.0  # seconds between the messages of an idle watch
 HINT_CONNECT_WITHIN = 0.25  # seconds to wait for a connection to a newly named leader
 
 SENT_MAX = 10_000  # changes whose first time is remembered
-_TOO_LARGE = "larger than max"  # how grpc words what it does not let through, either way
 _REQUEST_TIME = "tocsin-request-time"
 _CLUSTER_ID = "tocsin-cluster-id"
-_RELAY = "tocsin-relay"
-
-CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 3_000),
-    # Keepalive alone notices a frozen node after a minute; this applies to any ping in flight.
-    ("grpc.http2.ping_timeout_ms", 3_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    # The least back-off doubles as the time to connect, so it is not lower.
-    ("grpc.initial_reconnect_backoff_ms", 200),
-    ("grpc.min_reconnect_backoff_ms", 2_000),
-    ("grpc.max_reconnect_backoff_ms", 2_000),
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    # Nodes are peers on one network; a web proxy in the environment is not meant for them.
-    ("grpc.enable_http_proxy", 0),
-    # By default, a name that has moved to another address is not looked up again for 30 s.
-    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
-    # Otherwise channels to a load balancer share one connection, and so reach the same node.
-    ("grpc.use_local_subchannel_pool", 1),
-)
 
 _CODES = {code.value[0]: code.name for code in grpc.StatusCode}
 
 _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
-
-
-def resolve(
-    endpoints: str | Path | Sequence[str] | None, credentials: str | Path | None = None
-) -> Nodes:
-    """API address by node id; without ids, an address stands for its own.
-
-    Args:
-        endpoints: path of a cluster.yaml; addresses, as a list or separated by commas; or None for
-            $TOCSIN_ENDPOINTS, else those of the credential file, else the node of `tocsin dev`
-            in this directory, else ./cluster.yaml.
-        credentials: path of a credential file, or "" for none. None means $TOCSIN_CREDENTIALS,
-            unless the endpoints are a cluster file without `auth:`.
-
-    Raises:
-        ConfigError: there is no such file, or nothing usable in it.
-    """
-    path = os.environ.get(CREDENTIALS_VARIABLE) if credentials is None else credentials
-    if endpoints is None:
-        endpoints = os.environ.get(ENDPOINTS_VARIABLE) or None
-    if endpoints is None and credentials is None and not path:
-        path = dev_folder.find(only_if_running=Path(ENDPOINTS_FILE).is_file())
-    if endpoints is None and path:
-        file = CredentialFile(path)
-        own = file.current()
-        return Nodes(own.endpoints, cluster_id=own.cluster_id, credentials=file)
-
-    from tocsin._transport import cluster_file  # noqa: PLC0415 - reads YAML, which few programs need
-
-    if endpoints is None:
-        endpoints = _default_file()
-    if not isinstance(endpoints, str | Path):
-        endpoints = ",".join(endpoints)
-    try:
-        found = cluster_file.endpoints(endpoints)
-    except ValueError as error:
-        raise ConfigError(str(error)) from error
-    if found.secured and not path:
-        raise ConfigError(
-            f"cluster {found.cluster_id} requires credentials: set ${CREDENTIALS_VARIABLE} to the "
-            "path of a credential file"
-        )
-    if not path or (found.secured is False and credentials is None):
-        return Nodes(found.api, cluster_id=found.cluster_id)
-    file = CredentialFile(path)
-    cluster_id = file.current().cluster_id
-    if found.cluster_id not in (None, cluster_id):
-        raise ConfigError(
-            f"{path} is for cluster {cluster_id}, but {endpoints} describes {found.cluster_id}"
-        )
-    return Nodes(found.api, cluster_id=cluster_id, credentials=file)
-
-
-class Nodes(dict[str, str]):
-    """API address by node id, with the cluster's id and the credentials if there are any."""
-
-    def __init__(
-        self,
-        nodes: Mapping[str, str],
-        *,
-        cluster_id: str | None = None,
-        credentials: CredentialFile | None = None,
-    ) -> None:
-        super().__init__(nodes)
-        self.cluster_id = cluster_id
-        self.credentials = credentials
-
-
-def _default_file() -> Path:
-    path = Path(ENDPOINTS_FILE)
-    if not path.is_file():
-        raise ConfigError(
-            f"no cluster is configured: set ${CREDENTIALS_VARIABLE} to a credential file, set "
-            f"${ENDPOINTS_VARIABLE} to host:port,host:port or to a cluster file, pass endpoints, "
-            f"or run in a directory that contains {ENDPOINTS_FILE}; tocsin dev starts a local node"
-        )
-    return path
-
-
-class Stubs:
-    """The services of one node, on one channel."""
-
-    def __init__(self, channel: grpc.aio.Channel) -> None:
-        self.channel = channel
-        Forks.channels.add(channel)
-        self.jobs: job_pb2_grpc.JobServiceAsyncStub = job_pb2_grpc.JobServiceStub(channel)
-        self.runs: run_pb2_grpc.RunServiceAsyncStub = run_pb2_grpc.RunServiceStub(channel)
-        self.workers: worker_pb2_grpc.WorkerServiceAsyncStub = worker_pb2_grpc.WorkerServiceStub(
-            channel
-        )
-        self.calendars: calendar_pb2_grpc.CalendarServiceAsyncStub = (
-            calendar_pb2_grpc.CalendarServiceStub(channel)
-        )
-        self.access: access_pb2_grpc.AccessServiceAsyncStub = access_pb2_grpc.AccessServiceStub(
-            channel
-        )
-        self.fences: fence_pb2_grpc.FenceServiceAsyncStub = fence_pb2_grpc.FenceServiceStub(channel)
-        self.queues: queue_pb2_grpc.QueueServiceAsyncStub = queue_pb2_grpc.QueueServiceStub(channel)
-        self.cluster: cluster_pb2_grpc.ClusterServiceAsyncStub = (
-            cluster_pb2_grpc.ClusterServiceStub(channel)
-        )
 
 
 class Pool:
@@ -259,7 +127,7 @@ class Pool:
             ApiError: of the class that fits the node's reason; NoLeader, Unavailable,
                 DeadlineExceeded or OutcomeUnknown when time is up.
         """
-        _refuse_too_large(request)
+        refuse_too_large(request)
         deadline = (time.monotonic() if since is None else since) + within
         retry = Retry(self._uniform)
         avoid: str | None = None
@@ -659,23 +527,15 @@ class Pool:
 
     def _superseded(self, node: str) -> Failure:
         message = "the node stopped responding, and another node leads"
-        return _with(self._failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
+        return replace(self._failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
 
     def _decode(self, node: str, error: grpc.aio.AioRpcError) -> Failure:
         failure = self._failure(node, error.code().name, error.details() or "")
-        try:
-            status = rpc_status.from_call(cast("Any", error))
-        except ValueError:
-            status = None
-        if status is not None:
-            return _with_details(failure, status)
-        if failure.code == "RESOURCE_EXHAUSTED" and _TOO_LARGE in failure.message:
-            return _too_large(failure)
-        return failure
+        return with_error_details(failure, error)
 
     def refused(self, node: str, status: status_pb2.Status) -> Failure:
         """What a node said of one item among others."""
-        return _with_details(self._failure(node, _CODES[status.code], status.message), status)
+        return with_details(self._failure(node, _CODES[status.code], status.message), status)
 
     def _failure(self, node: str, code: str, message: str) -> Failure:
         return Failure(node=node, address=self.nodes[node], code=code, message=message)
@@ -690,184 +550,6 @@ class Pool:
         return _retry.out_of_time(
             [failure], what=_method_name(request), timeout=waited, request_id=None
         )
-
-
-def open_channel(address: str, ca: bytes | None = None) -> grpc.aio.Channel:
-    """A channel to a node: TLS verified against the PEM bundle `ca`, or plaintext without one."""
-    target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
-    if ca is None:
-        return grpc.aio.insecure_channel(target, options=CHANNEL_OPTIONS)
-    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", SERVER_NAME))
-    return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca), options=options)
-
-
-class Stream(Generic[_Req, _Resp]):
-    """The two directions of one stream. Messages of another one never appear on it."""
-
-    def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
-        self.node = node
-        # A follower redirects the stream unless it is asked to relay it.
-        self._relayed = pool.leader not in (None, node) and not pool.reaches_leader()
-        self._pool = pool
-        self._link = pool._link(node)
-        relay = ((_RELAY, "1"),) if self._relayed else ()
-        self._call = method(self._link.stubs)(metadata=(*pool._metadata(), *relay))
-        self._link.calls += 1
-        self._open = True
-        self._answered = False
-
-    async def read(self) -> _Resp | None:
-        """The next message; None when the node ended the stream. Raises StreamBroken."""
-        try:
-            async with self._link.waiting():
-                frame = await self._call.read()
-        except (grpc.aio.AioRpcError, Superseded) as error:
-            raise self._broken(error) from error
-        if frame is grpc.aio.EOF:
-            return None
-        if self._answered:  # the first message may be a redirect
-            self._link.succeeded()
-        else:
-            self._answered = True
-            self._pool._learn_from(self._link, await self._call.initial_metadata())
-        return cast("_Resp", frame)
-
-    async def write(self, frame: _Req) -> None:
-        """Sends a message, waiting for flow control. Raises StreamBroken."""
-        try:
-            async with self._link.waiting():
-                await self._call.write(frame)
-        except (grpc.aio.AioRpcError, Superseded) as error:
-            raise self._broken(error) from error
-        except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
-            raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
-
-    def unneeded_relay(self) -> Failure | None:
-        """The reason to end this stream if it is relayed and the leader has become reachable."""
-        if self._relayed and self._pool.leader != self.node and self._pool.reaches_leader():
-            return self.failure("UNAVAILABLE", "the leader is now directly reachable")
-        return None
-
-    async def finish(self) -> None:
-        """Says that nothing more follows; the node then ends the stream."""
-        try:
-            await self._call.done_writing()
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
-            return  # it is over already, which is what was wanted
-
-    def cancel(self) -> None:
-        """Drops the stream. Must be called however it ended, to release its connection."""
-        self._call.cancel()
-        if self._open:
-            self._open = False
-            self._link.calls -= 1
-
-    def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
-        """What the node said; where it said nothing, grpc may call a broken stream anything."""
-        if isinstance(error, Superseded):
-            return StreamBroken(self._pool._superseded(self.node))
-        failure = self._pool._decode(self.node, error)
-        if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
-            failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
-        return StreamBroken(failure)
-
-    def failure(self, code: str, message: str) -> Failure:
-        """A failure of this stream that its user noticed, such as silence."""
-        return self._pool._failure(self.node, code, message)
-
-
-SessionStream = Stream[worker_pb2.SessionRequest, worker_pb2.SessionResponse]
-TriggerStream = Stream[job_pb2.StreamTriggersRequest, job_pb2.StreamTriggersResponse]
-
-
-class StreamBroken(Exception):
-    """A stream is over; `failure` says how it ended."""
-
-    def __init__(self, failure: Failure) -> None:
-        super().__init__(failure.summary())
-        self.failure = failure
-
-
-def quiet_poller(loop: asyncio.AbstractEventLoop) -> None:
-    """Keeps grpc's harmless wake-up races out of the log of a loop that this library owns.
-
-    Where several loops of one process use grpc, one may be woken for what another has read by
-    then; grpc lets that BlockingIOError escape into the loop.
-    """
-
-    def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        if isinstance(context.get("exception"), BlockingIOError):
-            return
-        loop.default_exception_handler(context)
-
-    loop.set_exception_handler(handle)
-
-
-def _with_details(failure: Failure, status: Any) -> Failure:
-    """A failure with what the details of its status say."""
-    details = _details(status)
-    info = details.get("ErrorInfo")
-    if info is not None:
-        # A forwarded call fails at the leader; its hint then is about the node that forwarded.
-        failure = _with(failure, reason=info.reason, metadata=dict(info.metadata))
-    wait = details.get("RetryInfo")
-    if wait is not None:
-        failure = _with(failure, retry_after=_seconds(wait.retry_delay))
-    bad = details.get("BadRequest")
-    if bad is not None and bad.field_violations:
-        violation = bad.field_violations[0]
-        said = violation.description in failure.message
-        hint = None if said else violation.description
-        failure = _with(failure, field_path=violation.field or None, hint=hint)
-    return failure
-
-
-def _details(status: Any) -> dict[str, Any]:
-    """The `google.rpc` details of a status by name."""
-    found: dict[str, Any] = {}
-    for detail in status.details:
-        for kind in (
-            error_details_pb2.ErrorInfo,
-            error_details_pb2.RetryInfo,
-            error_details_pb2.BadRequest,
-        ):
-            if detail.Is(kind.DESCRIPTOR):
-                message = kind()
-                detail.Unpack(message)
-                found.setdefault(kind.DESCRIPTOR.name, message)
-    return found
-
-
-def _with(failure: Failure, **changes: Any) -> Failure:
-    return Failure(**{**failure.__dict__, **changes})
-
-
-def _seconds(value: Duration) -> float:
-    return value.seconds + value.nanos / 1e9
-
-
-def _refuse_too_large(request: Any) -> None:
-    """Says what is wrong, where grpc would say that some resource is exhausted."""
-    size_bytes = request.ByteSize()
-    if size_bytes > MESSAGE_BYTES_MAX:
-        raise InvalidArgument(
-            f"the request is {size_bytes} bytes; the limit is {MESSAGE_BYTES_MAX}",
-            reason="PAYLOAD_TOO_LARGE",
-            hint="store large data where the handler can fetch it, and pass its location",
-        )
-
-
-def _too_large(failure: Failure) -> Failure:
-    """What grpc itself refuses comes without a reason, and reads like a busy cluster.
-
-    It stays without one: an answer that is too large says nothing against what was done.
-    """
-    return _with(
-        failure,
-        code="INVALID_ARGUMENT",
-        message=f"the message size limit is {MESSAGE_BYTES_MAX} bytes: {failure.message}",
-        hint="send smaller batches or request smaller pages",
-    )
 
 
 def _method_name(request: object) -> str:

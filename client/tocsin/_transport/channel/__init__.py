@@ -1,0 +1,18 @@
+"""gRPC connections to a cluster: `resolve` finds the nodes, and a `Pool` calls them."""
+
+from tocsin._transport.channel._endpoints import Nodes, resolve
+from tocsin._transport.channel._grpc import Stubs, open_channel, quiet_poller
+from tocsin._transport.channel._pool import Pool
+from tocsin._transport.channel._stream import SessionStream, StreamBroken, TriggerStream
+
+__all__ = [
+    "Nodes",
+    "Pool",
+    "SessionStream",
+    "StreamBroken",
+    "Stubs",
+    "TriggerStream",
+    "open_channel",
+    "quiet_poller",
+    "resolve",
+]

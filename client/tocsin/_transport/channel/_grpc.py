@@ -1,0 +1,92 @@
+"""The gRPC channel to one node, with its options and service stubs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import grpc
+
+from tocsin._transport.credentials import SERVER_NAME
+from tocsin._transport.forks import Forks
+from tocsin.v1 import (
+    access_pb2_grpc,
+    calendar_pb2_grpc,
+    cluster_pb2_grpc,
+    fence_pb2_grpc,
+    job_pb2_grpc,
+    queue_pb2_grpc,
+    run_pb2_grpc,
+    worker_pb2_grpc,
+)
+
+MESSAGE_BYTES_MAX = 4 * 1024 * 1024
+
+CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 3_000),
+    # Keepalive alone notices a frozen node after a minute; this applies to any ping in flight.
+    ("grpc.http2.ping_timeout_ms", 3_000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    # The least back-off doubles as the time to connect, so it is not lower.
+    ("grpc.initial_reconnect_backoff_ms", 200),
+    ("grpc.min_reconnect_backoff_ms", 2_000),
+    ("grpc.max_reconnect_backoff_ms", 2_000),
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    # Nodes are peers on one network; a web proxy in the environment is not meant for them.
+    ("grpc.enable_http_proxy", 0),
+    # By default, a name that has moved to another address is not looked up again for 30 s.
+    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
+    # Otherwise channels to a load balancer share one connection, and so reach the same node.
+    ("grpc.use_local_subchannel_pool", 1),
+)
+
+
+class Stubs:
+    """The services of one node, on one channel."""
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self.channel = channel
+        Forks.channels.add(channel)
+        self.jobs: job_pb2_grpc.JobServiceAsyncStub = job_pb2_grpc.JobServiceStub(channel)
+        self.runs: run_pb2_grpc.RunServiceAsyncStub = run_pb2_grpc.RunServiceStub(channel)
+        self.workers: worker_pb2_grpc.WorkerServiceAsyncStub = worker_pb2_grpc.WorkerServiceStub(
+            channel
+        )
+        self.calendars: calendar_pb2_grpc.CalendarServiceAsyncStub = (
+            calendar_pb2_grpc.CalendarServiceStub(channel)
+        )
+        self.access: access_pb2_grpc.AccessServiceAsyncStub = access_pb2_grpc.AccessServiceStub(
+            channel
+        )
+        self.fences: fence_pb2_grpc.FenceServiceAsyncStub = fence_pb2_grpc.FenceServiceStub(channel)
+        self.queues: queue_pb2_grpc.QueueServiceAsyncStub = queue_pb2_grpc.QueueServiceStub(channel)
+        self.cluster: cluster_pb2_grpc.ClusterServiceAsyncStub = (
+            cluster_pb2_grpc.ClusterServiceStub(channel)
+        )
+
+
+def open_channel(address: str, ca: bytes | None = None) -> grpc.aio.Channel:
+    """A channel to a node: TLS verified against the PEM bundle `ca`, or plaintext without one."""
+    target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
+    if ca is None:
+        return grpc.aio.insecure_channel(target, options=CHANNEL_OPTIONS)
+    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", SERVER_NAME))
+    return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca), options=options)
+
+
+def quiet_poller(loop: asyncio.AbstractEventLoop) -> None:
+    """Keeps grpc's harmless wake-up races out of the log of a loop that this library owns.
+
+    Where several loops of one process use grpc, one may be woken for what another has read by
+    then; grpc lets that BlockingIOError escape into the loop.
+    """
+
+    def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if isinstance(context.get("exception"), BlockingIOError):
+            return
+        loop.default_exception_handler(context)
+
+    loop.set_exception_handler(handle)

@@ -1,0 +1,114 @@
+"""Bidirectional streams to one node: worker sessions and triggers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+import grpc
+
+from tocsin._transport.channel._grpc import (
+    Stubs,
+)
+from tocsin._transport.link import Superseded
+from tocsin._transport.retry import Failure
+from tocsin.v1 import (
+    job_pb2,
+    worker_pb2,
+)
+
+if TYPE_CHECKING:
+    from tocsin._transport.channel._pool import Pool
+
+_RELAY = "tocsin-relay"
+
+_Req = TypeVar("_Req")
+_Resp = TypeVar("_Resp")
+
+
+class Stream(Generic[_Req, _Resp]):
+    """The two directions of one stream. Messages of another one never appear on it."""
+
+    def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
+        self.node = node
+        # A follower redirects the stream unless it is asked to relay it.
+        self._relayed = pool.leader not in (None, node) and not pool.reaches_leader()
+        self._pool = pool
+        self._link = pool._link(node)
+        relay = ((_RELAY, "1"),) if self._relayed else ()
+        self._call = method(self._link.stubs)(metadata=(*pool._metadata(), *relay))
+        self._link.calls += 1
+        self._open = True
+        self._answered = False
+
+    async def read(self) -> _Resp | None:
+        """The next message; None when the node ended the stream. Raises StreamBroken."""
+        try:
+            async with self._link.waiting():
+                frame = await self._call.read()
+        except (grpc.aio.AioRpcError, Superseded) as error:
+            raise self._broken(error) from error
+        if frame is grpc.aio.EOF:
+            return None
+        if self._answered:  # the first message may be a redirect
+            self._link.succeeded()
+        else:
+            self._answered = True
+            self._pool._learn_from(self._link, await self._call.initial_metadata())
+        return cast("_Resp", frame)
+
+    async def write(self, frame: _Req) -> None:
+        """Sends a message, waiting for flow control. Raises StreamBroken."""
+        try:
+            async with self._link.waiting():
+                await self._call.write(frame)
+        except (grpc.aio.AioRpcError, Superseded) as error:
+            raise self._broken(error) from error
+        except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
+            raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
+
+    def unneeded_relay(self) -> Failure | None:
+        """The reason to end this stream if it is relayed and the leader has become reachable."""
+        if self._relayed and self._pool.leader != self.node and self._pool.reaches_leader():
+            return self.failure("UNAVAILABLE", "the leader is now directly reachable")
+        return None
+
+    async def finish(self) -> None:
+        """Says that nothing more follows; the node then ends the stream."""
+        try:
+            await self._call.done_writing()
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
+            return  # it is over already, which is what was wanted
+
+    def cancel(self) -> None:
+        """Drops the stream. Must be called however it ended, to release its connection."""
+        self._call.cancel()
+        if self._open:
+            self._open = False
+            self._link.calls -= 1
+
+    def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
+        """What the node said; where it said nothing, grpc may call a broken stream anything."""
+        if isinstance(error, Superseded):
+            return StreamBroken(self._pool._superseded(self.node))
+        failure = self._pool._decode(self.node, error)
+        if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
+            failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
+        return StreamBroken(failure)
+
+    def failure(self, code: str, message: str) -> Failure:
+        """A failure of this stream that its user noticed, such as silence."""
+        return self._pool._failure(self.node, code, message)
+
+
+SessionStream = Stream[worker_pb2.SessionRequest, worker_pb2.SessionResponse]
+TriggerStream = Stream[job_pb2.StreamTriggersRequest, job_pb2.StreamTriggersResponse]
+
+
+class StreamBroken(Exception):
+    """A stream is over; `failure` says how it ended."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.summary())
+        self.failure = failure
