@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Protocol, runtime_checkable
 
 from tocsin_node.core.command import BeginIncarnation, BeginTerm
 from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
+from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.raft.engine import (
     EngineStopped,
     LeaderEvent,
@@ -29,21 +29,6 @@ BASE_PATIENCE_MS = 3_000
 BASE_LOOK_S = 0.02
 
 log = logging.getLogger(__name__)
-
-
-class LeaderLoop(Protocol):
-    """What runs on the leader only."""
-
-    def start(self, term: int) -> None: ...
-
-    async def stop(self) -> None: ...
-
-
-@runtime_checkable
-class FollowsClock(Protocol):
-    """A leader loop that sleeps towards instants of cluster time."""
-
-    def look(self) -> None: ...
 
 
 class Leadership:
@@ -123,8 +108,7 @@ class Leadership:
     def look(self) -> None:
         """Has the loops look at the clock, which was set: no timer of theirs says so."""
         for loop in self._loops:
-            if isinstance(loop, FollowsClock):
-                loop.look()
+            loop.look()
 
     def _on_event(self, event: LeaderEvent) -> None:
         if event.kind == "elected":
