@@ -74,7 +74,12 @@ def test_what_no_worker_takes_is_said_with_the_worker_to_start(
     called = tocsin("notification", "create", "ops", "--update", "--", "true")
     assert called.stderr.endswith("start one: tocsin worker notify --allow-commands\n")
     client.workers = [make_worker()]
-    assert "no worker" not in tocsin(*create, "--command", "true", "--update").stderr
+    assert tocsin(*create, "--command", "true", "--update").stderr == (
+        "default/hello runs at noon\n"
+        "  - handler: reprot\n"
+        "  + command: true\n"
+        "--update resets omitted options; tocsin job update keeps them\n"
+    )
 
 
 def test_a_handler_of_ones_own_may_be_called_notify(tocsin: Tocsin, client: FakeClient) -> None:
