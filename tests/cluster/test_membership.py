@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import ApiError, AsyncClient, Job
-from tocsin_node import provision, restore
+from tocsin_node import backups, provision, restore
 from tocsin_node.config import load
 from tocsin_node.ports import free_ports
 from tocsin_node.raft.errors import StartRefused
@@ -136,3 +136,34 @@ def test_start_flags(tmp_path):
     assert start("n2", "join") is False
     with pytest.raises(StartRefused, match="without --new-cluster"):
         start("n1", "new-cluster")
+
+
+async def test_a_cluster_restored_from_an_added_members_folder_grows_again(prod, scratch):
+    async def grow(node_id):
+        """Adds a voter, makes it the leader, and stores a job that is named after it."""
+        async with AsyncClient(credentials=prod / "admin.cred", timeout=PATIENCE_S) as admin:
+
+            async def all_vote():
+                return all(m.reachable and not m.join_progress for m in await admin.list_members())
+
+            await admin.list_members()
+            node = provision.new_node(node_id, address())
+            provision.issue(prod, node, days=30)
+            await admin.add_member(node_id, node.advertised)
+            scratch.start_node(node_id, "--join")
+            await Cluster(scratch).until(f"{node_id} votes", all_vote)
+            await admin.transfer_leadership(node_id)
+            await admin.create_job(Job(name=node_id, handler="h"))
+            assert [member.id for member in await admin.list_members()] == ["n1", node_id]
+            return [job.name async for job in admin.list_jobs()]
+
+    config = load(prod / "n1/cluster.yaml")
+    scratch.start_node("n1", "--new-cluster")
+    await grow("n2")
+    for node_id in ("n1", "n2"):
+        scratch.kill(node_id)
+    assert backups.extract(prod / "n2/data/n2", prod / "backup") == []
+    shutil.rmtree(prod / "n1/data")
+    restore.make(config, "n1", restore.plan(config, prod / "backup"))
+    scratch.start_node("n1")
+    assert await grow("n3") == ["default/n2", "default/n3"]
