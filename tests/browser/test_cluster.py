@@ -77,8 +77,14 @@ cat invoices.csv"""
         await click("Download", "link")
     assert (await (await download.value).path()).read_bytes().startswith(b"exporting <img")
 
-    (tmp_path / "invoices.csv").write_text("42 invoices\n")
-    await click("Retry")
+    failed_run, command = page.url, command.replace("cat invoices.csv", "echo 42 invoices")
+    await click("Edit job", "link")
+    await page.get_by_label("Command").fill(command)
+    await click("Review changes")
+    await click("Save")
+    await page.wait_for_url("**/jobs/billing/export")
+    await page.goto(failed_run)
+    await click("Retry with the current definition")
     await expect(heading).to_contain_text("Succeeded")
     await expect(log).to_contain_text("42 invoices")
 

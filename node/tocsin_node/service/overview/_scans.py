@@ -33,7 +33,7 @@ class Scans:
 
     async def result(self, key: Hashable, compute: Callable[[], Awaitable[Message]]) -> bytes:
         """The newest serialized result, or nothing if the first scan has not finished."""
-        scan = self._scans[key] = self._scans.pop(key, None) or _Scan()
+        scan = self._scans[key] = self._scans.pop(key, _Scan())
         if len(self._scans) > RESULTS_MAX:
             evicted = self._scans.pop(next(iter(self._scans)))
             if evicted.task is not None:

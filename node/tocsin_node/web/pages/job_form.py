@@ -18,7 +18,7 @@ from tocsin.types import Job
 
 _PLAIN = ("job", "description", "queue", "max_attempts", "attempt_timeout")
 # Radio groups, with the fields that each choice enables.
-_CHOICES = {
+_CHOICES: dict[str, dict[str, tuple[str, ...]]] = {
     "when": {"cron": ("cron", "tz"), "every": ("every",), "at": ("at", "tz")},
     "what": {"command": ("command",), "handler": ("handler",), "url": ("url",)},
 }
