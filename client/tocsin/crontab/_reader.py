@@ -224,7 +224,7 @@ class _Reader:
             self._warn(
                 line_number,
                 f"no mail is sent to {value}; the output is kept with each run instead",
-                "read it with `tocsin run output`, or send it from the command itself",
+                "read it with `tocsin logs`, or mail failures with `tocsin notification create`",
             )
         elif name == "TZ":
             self._warn(

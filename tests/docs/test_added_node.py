@@ -1,4 +1,4 @@
-"""The recovery page's restore, after the members have changed."""
+"""Procedures that differ for a node that joined later: moving it, and restoring from it."""
 
 import asyncio
 
@@ -12,9 +12,9 @@ from tocsin_node.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 
-async def test_a_restore_makes_an_added_node_the_founder(tmp_path, monkeypatch, request):
+async def test_an_added_node_moves_and_founds_the_restored_cluster(tmp_path, monkeypatch, request):
     prod = tmp_path / "prod"
-    first, second = (f"127.1.{port // 256}.{port % 256}:{port}" for port in free_ports(2))
+    first, second, moved = (f"127.1.{port // 256}.{port % 256}:{port}" for port in free_ports(3))
     provision.init(prod, [f"n1={first}"])
     scratch = Scratch(tmp_path, ["n1"], None)
     scratch.config_of = lambda node: prod / node / "cluster.yaml"
@@ -33,7 +33,19 @@ async def test_a_restore_makes_an_added_node_the_founder(tmp_path, monkeypatch, 
         await admin.add_member("n2", node.advertised)
         scratch.start_node("n2", "--join")
         await cluster.until("n2 votes", all_vote)
-        await admin.create_job(Job(name="after", handler="h"))
+
+        entry = provision.new_node("n2", moved).as_file() | {"added": True}
+        for node_id in ("n1", "n2"):
+            settings = yaml.safe_load(scratch.config_of(node_id).read_text())
+            settings["nodes"][1:] = [entry]
+            scratch.config_of(node_id).write_text(yaml.safe_dump(settings))
+            scratch.kill(node_id)
+            scratch.start_node(node_id)
+        credential = prod / "admin.cred"
+        credential.write_text(credential.read_text().replace(node.api_address, entry["api"]))
+        await admin.create_job(Job(name="after", handler="h"))  # needs both voters
+        assert (await admin.list_members())[1].raft_address == moved
+
         scratch.kill("n1")
         scratch.kill("n2")
 
