@@ -141,7 +141,9 @@ def etag(value: int, field: str, faults: Violations) -> int:
     return value
 
 
-def page_size(value: int, faults: Violations, *, default: int, most: int) -> int:
+def page_size(
+    value: int, faults: Violations, *, default: int = PAGE_SIZE_DEFAULT, most: int = PAGE_SIZE_MAX
+) -> int:
     if not 0 <= value <= most:
         faults.expected("page_size", value, f"1 to {most}, or 0 for {default}")
     return value or default

@@ -43,7 +43,6 @@ from tocsin_node.schedule import (
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
 
-PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX = 100, 1_000
 PAGE_JOBS_MAX = 5_000  # planned for one page, however few of them move
 AHEAD_MS = 2 * 366 * DAY_MS  # how far a plan looks for the first fire that moves
 SORTED_PART = 5_000
@@ -106,9 +105,7 @@ class Tzdata:
         self, request: cluster_pb2.PreviewTzdataRequest
     ) -> cluster_pb2.PreviewTzdataResponse:
         faults = Violations()
-        size = admission.page_size(
-            request.page_size, faults, default=PAGE_SIZE_DEFAULT, most=PAGE_SIZE_MAX
-        )
+        size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         update = await self._update()
         state = self._replica.state
@@ -201,7 +198,7 @@ class Tzdata:
             move.local_new_time = local_text(load_zone(zone, update.release), new_ms // SECOND_MS)
             _convert.put_time(move.new_time, new_ms)
             move.late = new_ms <= now_ms and not job.paused
-        for time_s in decided[:PAGE_SIZE_DEFAULT]:
+        for time_s in decided[: admission.PAGE_SIZE_DEFAULT]:
             _convert.put_time(move.decided_time.add(), time_s * SECOND_MS)
         return move
 

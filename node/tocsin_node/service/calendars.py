@@ -143,12 +143,7 @@ class CalendarService(ServiceBase):
     ) -> calendar_pb2.ListCalendarsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False)
-        size = admission.page_size(
-            request.page_size,
-            faults,
-            default=admission.PAGE_SIZE_DEFAULT,
-            most=admission.PAGE_SIZE_MAX,
-        )
+        size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parent = context.caller.narrow(parent)
         parameters = ("ListCalendars", request.parent)

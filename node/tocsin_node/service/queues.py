@@ -184,12 +184,7 @@ class QueueService(ServiceBase):
         faults = Violations()
         kind = _kind(request.kind, "kind", faults)
         wanted = queue_filter(request.filter, faults)
-        size = admission.page_size(
-            request.page_size,
-            faults,
-            default=admission.PAGE_SIZE_DEFAULT,
-            most=admission.PAGE_SIZE_MAX,
-        )
+        size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parameters = ("ListQueues", kind, request.filter)
         position = decode_token(request.page_token, *parameters)

@@ -110,12 +110,7 @@ class RunService:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
         wanted = run_filter(request.filter, faults)
-        size = admission.page_size(
-            request.page_size,
-            faults,
-            default=admission.PAGE_SIZE_DEFAULT,
-            most=admission.PAGE_SIZE_MAX,
-        )
+        size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parent = context.caller.narrow(parent)
         parameters = ("ListRuns", request.parent, request.filter)

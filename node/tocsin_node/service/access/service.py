@@ -12,7 +12,7 @@ from typing import Any
 
 from tocsin.v1 import access_pb2
 from tocsin_node import admission
-from tocsin_node.admission import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, RequestError, Violations
+from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.access import TOKEN_ID_LENGTH, AccessEvent, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
@@ -72,9 +72,7 @@ class AccessService(ServiceBase):
         self, request: access_pb2.ListAccessRequest, context: CallContext
     ) -> access_pb2.ListAccessResponse:
         faults = Violations()
-        size = admission.page_size(
-            request.page_size, faults, default=PAGE_SIZE_MAX, most=PAGE_SIZE_MAX
-        )
+        size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_MAX)
         faults.refuse_if_any()
         position = decode_token(request.page_token, "ListAccess") or (0, "")
         await self._fresh(False, context)
@@ -167,9 +165,7 @@ class AccessService(ServiceBase):
         self, request: access_pb2.ListAccessEventsRequest, context: CallContext
     ) -> access_pb2.ListAccessEventsResponse:
         faults = Violations()
-        size = admission.page_size(
-            request.page_size, faults, default=PAGE_SIZE_DEFAULT, most=PAGE_SIZE_MAX
-        )
+        size = admission.page_size(request.page_size, faults)
         if request.after_sequence < 0:
             faults.expected("after_sequence", request.after_sequence, "0, or a sequence number")
         faults.refuse_if_any()

@@ -102,12 +102,7 @@ class JobReads(ServiceBase):
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False)
         wanted = job_filter(request.filter, faults)
-        size = admission.page_size(
-            request.page_size,
-            faults,
-            default=admission.PAGE_SIZE_DEFAULT,
-            most=admission.PAGE_SIZE_MAX,
-        )
+        size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parameters = ("ListJobs", request.parent, request.filter)
         position = decode_token(request.page_token, *parameters)
