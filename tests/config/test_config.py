@@ -201,8 +201,8 @@ logs: {level: info}
         "localhost) unless auth is enabled; see tocsin cluster init",
         "nodes[1].api: got '127.0.0.1:70000', expected host:port with a port from 1 to 65535",
         "nodes[3].id: got nothing, expected a value",
-        "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http, web, listen; "
-        "did you mean http?",
+        "nodes[3].htpp: got an unknown key, expected one of id, raft, api, http, web, listen, "
+        "added; did you mean http?",
         "nodes[1].id: got 'n1', already used by nodes[0].id; expected a unique id",
         "nodes[1].raft: got '127.0.0.1:7101', already used by nodes[0].raft; "
         "expected a unique address",
