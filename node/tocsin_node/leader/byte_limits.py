@@ -5,7 +5,6 @@ A cluster created before these limits existed gets no defaults, so that an upgra
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import secrets
 
@@ -15,10 +14,9 @@ from tocsin_node.core.command import SetByteLimits
 from tocsin_node.core.model import ByteLimits
 from tocsin_node.core.rules.storage import has_excess_output
 from tocsin_node.leader.loop import LeaderLoop
-from tocsin_node.replica import Replica
+from tocsin_node.replica import Changes, Replica
 
 DEFAULTS = ByteLimits(outputs=128 << 20, payloads=1 << 30, checkpoints=128 << 20)
-CHECK_S = 1.0
 # A cluster's first entry must be readable by older members, so its incarnation carries the marker.
 _GETS_DEFAULTS = "000000b5"
 
@@ -56,12 +54,19 @@ class ByteLimitKeeper(LeaderLoop):
     def __init__(self, replica: Replica) -> None:
         super().__init__("byte limits")
         self._replica = replica
+        self._schema = replica.state.schema
+        replica.subscribe(self._on_changes)
+
+    def _on_changes(self, changes: Changes) -> None:
+        if changes.state.schema != self._schema:
+            self._schema = changes.state.schema
+            self._wake.set()
 
     async def _pass(self) -> None:
         replica = self._replica
         wanted = wanted_limits(replica)
         if replica.state.schema < SetByteLimits.schema:
-            await asyncio.sleep(CHECK_S)
+            await self._wake.wait(None)
         elif wanted != replica.state.byte_limits or has_excess_output(replica.state):
             await replica.execute(SetByteLimits(wanted), reserved=True)  # each entry drops some
         else:

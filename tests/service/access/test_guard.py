@@ -93,7 +93,8 @@ async def test_a_node_without_a_leader_serves_only_status_and_root(teams_on_thre
     await teams.replicated()
     stream = await watching(ann)
     await teams.cluster.stop_node(other)
-    await teams.cluster.stop_node(teams.leader)
+    await teams.cluster.stop_node(teams.leader)  # which may first hand over to the kept node
+    await until(lambda: teams.cluster.servers[kept].group.leadership.leader_id is None)
     await ann.call("ListJobs", stale_ok=True)
     monkeypatch.setattr(guard, "OUT_OF_TOUCH_MS", 100)
     assert await end_of(stream) == "ACCESS_CHANGED"
