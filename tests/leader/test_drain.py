@@ -11,9 +11,13 @@ from google.protobuf.duration_pb2 import Duration
 from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError
+from tocsin_node.service.access.caller import ANONYMOUS
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._drains import ANSWER_WITHIN_S, RETURN_WITHIN_MS
 
 SETTLED_S = RETURN_WITHIN_MS / 1_000
+
+CALL = CallContext(time_remaining=lambda: None, write=None, caller=ANONYMOUS)
 
 
 def ask(node: Node, worker_id: str = "w1", **more: Any) -> asyncio.Task[Any]:
@@ -138,10 +142,10 @@ async def test_a_worker_with_leases_and_no_session_is_listed_as_lost_where_that_
         await worker.heartbeat(item.lease)
         await worker.close()
         await until(lambda: not node.dispatcher.workers())
-        plain = await node.service.ListWorkers(worker_pb2.ListWorkersRequest(), None)
+        plain = await node.service.ListWorkers(worker_pb2.ListWorkersRequest(), CALL)
         assert not plain.workers
         request = worker_pb2.ListWorkersRequest(with_lost=True)
-        (lost,) = (await node.service.ListWorkers(request, None)).workers
+        (lost,) = (await node.service.ListWorkers(request, CALL)).workers
         assert (lost.worker_id, lost.busy, lost.lost) == ("w1", 1, True)
 
 
@@ -161,16 +165,16 @@ async def test_workers_are_listed_page_by_page_with_the_lost_ones_in_their_place
         request = worker_pb2.ListWorkersRequest(with_lost=True, page_size=2)
         pages = []
         while not pages or request.page_token:
-            page = await node.service.ListWorkers(request, None)
+            page = await node.service.ListWorkers(request, CALL)
             pages.append([worker.instance_id for worker in page.workers])
             request.page_token = page.next_page_token
         assert pages == [["1a", "1b"], ["2a", "2b"], ["3a", "4a"], ["4b"]]
-        whole = await node.service.ListWorkers(worker_pb2.ListWorkersRequest(with_lost=True), None)
+        whole = await node.service.ListWorkers(worker_pb2.ListWorkersRequest(with_lost=True), CALL)
         assert len(whole.workers) == 7
         assert not whole.next_page_token
         for bad in ({"page_size": 1001}, {"page_token": "x"}):
             with pytest.raises(RequestError):
-                await node.service.ListWorkers(worker_pb2.ListWorkersRequest(**bad), None)
+                await node.service.ListWorkers(worker_pb2.ListWorkersRequest(**bad), CALL)
 
 
 @virtual

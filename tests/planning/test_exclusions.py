@@ -17,7 +17,6 @@ from tocsin_node.core.model import (
     Misfire,
     OnExcluded,
     Outcome,
-    Phase,
     Schedule,
     ScheduleKind,
     Window,
@@ -42,8 +41,7 @@ def job(*calendars: CalendarSpec, every_s: int = 10, **changes: Any) -> Job:
     schedules = (Schedule(ScheduleKind.EVERY, every_ms=every_s * 1000),)
     spec = replace(JobSpec("h", schedules=schedules, exclusions=names), **changes)
     _, plan = planner.first(NAME, spec, T0, calendars)
-    phase = Phase(1, 1, T0, T0, T0, T0, T0, plan.next_time_ms, plan.due_time_ms)
-    return Job(NAME, spec, phase)
+    return Job(NAME, spec, 1, 1, T0, T0, T0, T0, T0, plan.next_time_ms, plan.due_time_ms)
 
 
 def decided(decisions: tuple[Decision, ...]) -> list[Any]:

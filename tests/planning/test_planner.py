@@ -13,7 +13,6 @@ from tocsin_node.core.model import (
     JobSpec,
     Misfire,
     Outcome,
-    Phase,
     Schedule,
     ScheduleKind,
 )
@@ -29,8 +28,7 @@ def job(*, every_s: int = 10, **changes: Any) -> Job:
     schedules = (Schedule(ScheduleKind.EVERY, every_ms=every_s * 1000),)
     spec = replace(JobSpec("h", schedules=schedules), **changes)
     _, plan = planner.first(NAME, spec, T0)
-    phase = Phase(1, 1, T0, T0, T0, T0, T0, plan.next_time_ms, plan.due_time_ms)
-    return Job(NAME, spec, phase)
+    return Job(NAME, spec, 1, 1, T0, T0, T0, T0, T0, plan.next_time_ms, plan.due_time_ms)
 
 
 def at(*seconds: int) -> JobSpec:
