@@ -31,6 +31,7 @@ from tocsin_node.service.overview import _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
+from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
 
 NAMES_AT_ONCE = 250
@@ -45,6 +46,8 @@ class OverviewService(ServiceBase):
         self._names = names
         self._scans = Scans(replica.clock)
         self.close = self._scans.close
+        self._texts = SearchTexts()
+        replica.subscribe(self._texts.on_changes)
 
     async def GetOverview(  # noqa: N802
         self, request: pb.GetOverviewRequest, context: CallContext
@@ -76,7 +79,10 @@ class OverviewService(ServiceBase):
         response, end_ms = pb.SearchJobsResponse(), clock.elapsed_ms() + SEARCH_MS
         few_failed = failing and len(state.failed) <= SORTED_AT_ONCE
         index = SortedNames(state.failed) if few_failed else self._names()
-        for batch in _batches(index, prefixes, after):
+        batches = _batches(index, prefixes, after)
+        if words and not few_failed:
+            batches = self._texts.batches(state.jobs, index, words, prefixes=prefixes, after=after)
+        for batch in batches:
             for name in _candidates(state, batch, words, failing=failing):
                 job = state.job(name)
                 if job is None or not wanted.matches(job, state):
@@ -87,10 +93,12 @@ class OverviewService(ServiceBase):
                     return response
                 response.matches.append(_match(state, job, clock.now_ms()))
                 await pace.look()
-            if clock.elapsed_ms() > end_ms:
+            if batch and clock.elapsed_ms() > end_ms:
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
                 break
             await pace.look()
+            if self._replica.state is not state:  # replaced by a snapshot; the cache follows it
+                return await self.SearchJobs(request, context)
         return response
 
     async def GetTimeline(  # noqa: N802
@@ -161,15 +169,10 @@ def _candidates(state: State, names: list[str], words: list[str], *, failing: bo
         names = [name for name in failed if last_failure(state, name)]
     if not words:
         return names
-    texts = {job.name: _text(job) for job in filter(None, map(state.jobs.get, names))}
+    texts = {job.name: search_text(job) for job in filter(None, map(state.jobs.get, names))}
     for word in words:
         texts = {name: text for name, text in texts.items() if word in text}
     return list(texts)
-
-
-def _text(job: Job) -> str:
-    spec = job.template
-    return " ".join(sum(spec.labels, (job.name, spec.description))).casefold()
 
 
 def _match(state: State, job: Job, now_ms: int) -> pb.SearchJobsResponse.Match:
