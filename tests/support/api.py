@@ -33,10 +33,10 @@ from tocsin_node.server import Server
 DEADLINE_S = 20.0
 
 
-def config_text(nodes: int, *, more: str = "") -> str:
+def config_text(nodes: int, *, more: str = "", timeout: str = "") -> str:
     """A cluster.yaml whose election timeouts suit a loop that several nodes share."""
     # One node alone is disturbed by nobody, so it may stand for election at once.
-    timeout = "[60ms, 80ms]" if nodes == 1 else "[400ms, 800ms]"
+    timeout = timeout or ("[60ms, 80ms]" if nodes == 1 else "[400ms, 800ms]")
     heartbeat = "15ms" if nodes == 1 else "80ms"
     lines = [
         "version: 1",
@@ -54,9 +54,11 @@ def config_text(nodes: int, *, more: str = "") -> str:
     return "\n".join(lines) + "\n"
 
 
-def config(folder: Path, nodes: int = 1, *, more: str = "", secured: bool = False) -> Config:
+def config(
+    folder: Path, nodes: int = 1, *, more: str = "", secured: bool = False, timeout: str = ""
+) -> Config:
     """With `secured`, also writes cluster.yaml, certs/ and admin.cred into the folder."""
-    text, path = config_text(nodes, more=more), folder / "cluster.yaml"
+    text, path = config_text(nodes, more=more, timeout=timeout), folder / "cluster.yaml"
     if secured:
         folder.mkdir(parents=True, exist_ok=True)
         path.write_text(text)

@@ -3,8 +3,10 @@
 from datetime import UTC, datetime, timedelta
 
 import grpc
+import pytest
 
-from tests.support.access import RPCS
+from tests.support.access import RPCS, secured
+from tests.support.api import config
 from tocsin._transport.credentials import new_token
 from tocsin_node.service.access import guard
 
@@ -34,6 +36,13 @@ ALLOWED = {
     }.items()
     for method in methods.split()
 }
+
+
+@pytest.fixture
+async def teams_on_three(tmp_path):
+    """Hundreds of calls without retries need a leader that outlasts a stall of the shared loop."""
+    async with secured(config(tmp_path, 3, secured=True, timeout="[3s, 4s]")) as found:
+        yield found
 
 
 def test_every_method_has_an_expected_permission():
