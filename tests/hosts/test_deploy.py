@@ -159,8 +159,14 @@ def test_the_compose_commands(network, client):
             until_succeeds(hosts[name], shlex.join(services[name]["healthcheck"]["test"][1:]))
     run_a_job(client)
     until_succeeds(client, "curl -fk https://localhost:7104/healthz")
-    stop(started[3:])
-    stop(started[:3])
+    stop(started[2:])
+
+    host, service = hosts["n3"], services["n3"]
+    host.run("rm -r var")
+    host.env["N3_FLAGS"] = "--rejoin"
+    rejoined = host.start(relocated(host, f"{shlex.join(ENTRYPOINT)} {service['command']}"))
+    until_succeeds(host, shlex.join(service["healthcheck"]["test"][1:]))
+    stop([*started[:2], rejoined])
 
 
 def start_pod(host, workload, secrets):

@@ -65,7 +65,7 @@ def test_a_running_client_follows_a_name_to_another_host(network):
     client = init(network, "n1=a.example")
     command = "tocsin node -c tocsin/cluster.yaml --node n1"
     network.copy(client.home / "prod/n1", "a.example:tocsin")
-    node = old.start(command)
+    node = old.start(f"{command} --new-cluster")
     client.start(f"python -c {shlex.quote(WATCHER)}")
 
     def answers(expected):
