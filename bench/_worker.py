@@ -2,7 +2,7 @@
 
     python -m bench._worker CONFIG WORKER_ID SLOTS FILE
 
-FILE.plan holds a `Plan` as JSON. FILE holds the number of calls so far (8 bytes, memory mapped).
+FILE.plan may hold a `Plan` as JSON. FILE holds the number of calls so far (8 bytes, memory mapped).
 After SIGTERM, FILE.json holds the run, token, due time and start time of each call.
 """
 
@@ -44,7 +44,8 @@ def main() -> None:
     logging.basicConfig(level=os.environ.get("BENCH_LOG", "WARNING"))
     notes: list[tuple[str, int, datetime | float | None, float]] = []
     path = Path(file)
-    plan = Plan(**json.loads(path.with_suffix(".plan").read_text()))
+    planned = path.with_suffix(".plan")
+    plan = Plan(**json.loads(planned.read_text())) if planned.exists() else Plan()
     path.write_bytes(bytes(8))
     with (
         path.open("r+b") as opened,
