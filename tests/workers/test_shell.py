@@ -219,6 +219,8 @@ def test_a_stop_ends_the_whole_group_in_good_order(
     )
     with _running(command, control) as (thread, ended):
         _until(child.exists)
+        # Until it executes `sleep`, the child has the shell's trap and can swallow the signal.
+        _until(lambda: Path(f"/proc/{int(child.read_text())}/comm").read_text() == "sleep\n")
         control.stop(cause)
         thread.join(PATIENCE)
         # It exited with 0, so what it did counts: the end that came first is reported.
