@@ -59,6 +59,13 @@ async def test_a_drained_worker_finishes_over_a_killed_leader_and_exits_0(
             return begun.exists()
 
         await three.until("the command runs", works)
+        heartbeats = set()
+
+        async def confirmed() -> bool:  # an unconfirmed lease does not outlast a slow election
+            heartbeats.update(each.last_heartbeat_time for each in await client.list_workers())
+            return len(heartbeats) >= 3
+
+        await three.until("the lease is confirmed", confirmed)
         drained = await client.drain_worker("w1", reason="kernel update")
         assert [(each.worker_id, each.draining, each.busy) for each in drained] == [("w1", True, 1)]
         await client.apply_job(Job(name="next", handler="shell", payload=Job.json(command="true")))

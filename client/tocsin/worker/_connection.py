@@ -12,12 +12,14 @@ from tocsin import _convert
 from tocsin._transport.channel import Pool, SessionStream, StreamBroken
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import worker_pb2
+from tocsin.worker._lease import CONFIRM_WITHIN
 
 log = logging.getLogger("tocsin.worker")
 
 FIRST_FRAME_WITHIN = 3.0  # seconds from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 TICK = 0.25  # seconds; the longest that a deadline is noticed late on another clock
+URGENT_PAUSE_MAX = 0.2  # seconds between dials, while a new leader could still confirm a lease
 LONELY_AFTER = 10.0  # seconds without a session, after which it is a warning
 
 # Refusals that dialling again cannot help; after anything else it goes on. One alone is not
@@ -114,6 +116,9 @@ class Connection:
                 raise failure.error(None)
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again)
+        just_left = self._left is not None and self._clock() - self._left[0] < CONFIRM_WITHIN
+        if just_left and failure.code == "UNAVAILABLE":
+            return min(again.pause, URGENT_PAUSE_MAX)
         return again.pause
 
     def redirected(self, stream: SessionStream, frame: worker_pb2.SessionResponse) -> Failure:
