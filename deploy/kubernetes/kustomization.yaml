@@ -5,4 +5,4 @@ namespace: tocsin
 resources: [nodes.yaml, worker.yaml]
 images:
   # Set these to the image that you built from deploy/Dockerfile and pushed.
-  - {name: tocsin, newName: registry.example/tocsin, newTag: local}
+  - {name: tocsin, newName: tocsin, newTag: local}
