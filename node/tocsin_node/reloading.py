@@ -15,8 +15,10 @@ from typing import Generic, TypeVar
 
 from tocsin_node import certs
 from tocsin_node.config import Config, ConfigError, load_auth
+from tocsin_node.settling import read_settled
 
 POLL_S = 1.0
+_INVALID = certs.CertificateError, ConfigError
 
 log = logging.getLogger(__name__)
 
@@ -51,8 +53,8 @@ class Reloaded(ABC, Generic[_T]):
 
     async def reload(self) -> None:
         try:
-            found = await asyncio.to_thread(self._load)
-        except (certs.CertificateError, ConfigError) as error:
+            found = await asyncio.to_thread(read_settled, self._load, *_INVALID)
+        except _INVALID as error:
             problem = f"cannot reload {self._what}, so the previous ones stay in use: {error}"
             if problem != self._problem:
                 log.warning("%s", problem)
@@ -97,12 +99,13 @@ class NodeCertificates(Reloaded[certs.Loaded]):
         self._files = certs.node_files(config.certs_dir, node_id)
         self._name = certs.NodeName(config.cluster_id, node_id)
         self._for_api = config.auth is not None
-        first = certs.load(self._files, self._name, for_api=self._for_api)
+        first = read_settled(self._read, *_INVALID)
         super().__init__(f"the certificates of node {node_id}", first)
 
     def _load(self) -> certs.Loaded:
-        if certs.read_pem(self._files) == self.current.pem:
-            return self.current
+        return self.current if certs.read_pem(self._files) == self.current.pem else self._read()
+
+    def _read(self) -> certs.Loaded:
         return certs.load(self._files, self._name, for_api=self._for_api)
 
     def alarms(self) -> Iterator[str]:

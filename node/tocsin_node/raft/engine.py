@@ -77,6 +77,7 @@ from tocsin_node.raft.transport import (
     TransportOptions,
     check_address,
 )
+from tocsin_node.settling import read_settled
 
 __all__ = [
     "AddressInUse",
@@ -706,8 +707,10 @@ class Engine:
 
     def _load_tls(self, files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         try:
-            notice = certs.check_own(files, self._name())
-            contexts = certs.contexts(files)
+            notice, contexts = read_settled(
+                lambda: (certs.check_own(files, self._name()), certs.contexts(files)),
+                CertificateError,
+            )
         except CertificateError as error:
             raise TlsRefused(str(error)) from error
         if notice is not None:

@@ -11,13 +11,15 @@ from pathlib import Path
 from tocsin_node.certs import CertificateError
 from tocsin_node.config import ConfigError, UnknownNode, load
 from tocsin_node.log_format import log_to_stderr
+from tocsin_node.settling import read_settled
 from tocsin_node.web.serving import StartError, run
 from tocsin_node.web.settings import Settings
 
 
 def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
     try:
-        config = dataclasses.replace(load(path), data_dir=Path(data_dir))
+        config = read_settled(lambda: load(path), ConfigError)
+        config = dataclasses.replace(config, data_dir=Path(data_dir))
         log_to_stderr(log_level, config.log.format)
         asyncio.run(run(Settings.of_node(config, node_id), _report_ready))
     except (ConfigError, UnknownNode, CertificateError, StartError) as error:

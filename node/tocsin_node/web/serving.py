@@ -18,6 +18,7 @@ from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.certs import CertificateError
 from tocsin_node.listening import listen
 from tocsin_node.reloading import NodeCertificates, Reloaded
+from tocsin_node.settling import read_settled
 from tocsin_node.web.app import create_app
 from tocsin_node.web.settings import Settings
 
@@ -89,7 +90,7 @@ class _BrowserCertificate(Reloaded[ssl.SSLContext]):
     def __init__(self, cert: Path, key: Path) -> None:
         self._files = cert, key
         self._content: list[bytes] = []
-        super().__init__("the web certificate and key", self._load())
+        super().__init__("the web certificate and key", read_settled(self._load, CertificateError))
 
     def _load(self) -> ssl.SSLContext:
         cert, key = self._files
