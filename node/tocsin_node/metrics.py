@@ -226,13 +226,15 @@ class Metrics:
             self._add_queues({jobs[name].template.queue for name in changes.edited if name in jobs})
         if not self._replica.engine.is_serving:
             return
-        state, index = changes.state, changes.index
-        groups: dict[tuple[int, int, str], list[Run]] = {}  # by stage, origin and queue
+        index = changes.index
+        groups: dict[tuple[int, int, Cause, bool, str], list[Run]] = {}  # by what `_count` reads
         for run in filter(None, changes.left_runs):
             if run.stage.revision == index:  # otherwise an earlier entry changed it
-                key = id(run.stage), id(run.origin), state.queue_of(run)
+                origin = run.origin
+                is_new = origin.create_index == index
+                key = id(run.stage), origin.due_time_ms, origin.cause, is_new, run.template.queue
                 groups.setdefault(key, []).append(run)
-        for (_, _, queue), runs in groups.items():
+        for (*_, queue), runs in groups.items():
             self._count(runs[0].origin, runs[0].stage, self._label(queue), index, len(runs))
 
     def _count(

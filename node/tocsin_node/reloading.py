@@ -18,7 +18,7 @@ from tocsin_node.config import Config, ConfigError, load_auth
 from tocsin_node.settling import read_settled
 
 POLL_S = 1.0
-_INVALID = certs.CertificateError, ConfigError
+_INVALID: tuple[type[Exception], ...] = certs.CertificateError, ConfigError
 
 log = logging.getLogger(__name__)
 

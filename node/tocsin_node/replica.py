@@ -434,7 +434,7 @@ def _let_go(held: list[State]) -> None:
     """
     state = held.pop()
     parts = []
-    for records in (state.jobs, state.runs, state.requests, state.run_indexes, state.ledger):
+    for records in (state.jobs, state.runs, state.requests, state.run_indexes):
         remaining = iter(records.values())
         while part := list(islice(remaining, FREED_AT_ONCE)):
             gc_tuning.leave_out(part)

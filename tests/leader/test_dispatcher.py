@@ -702,11 +702,11 @@ async def test_slow_picks_yield_to_the_event_loop_within_a_slice(monkeypatch):
         next_queue = ReadyOrder.next_queue
         waits_ms = []
 
-        def slow(*args):
+        def slow(*args, **options):
             began = loop.time()
             loop.call_soon(lambda: waits_ms.append(round((loop.time() - began) * 1000)))
             freeze(0.002)
-            return next_queue(*args)
+            return next_queue(*args, **options)
 
         monkeypatch.setattr(ReadyOrder, "next_queue", slow)
         worker = node.worker(slots=5000)

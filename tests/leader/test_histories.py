@@ -34,7 +34,7 @@ GATES = ((ScopeKind.QUEUE, "default"), (ScopeKind.NAMESPACE, "a"))
 REMEMBERED = (
     *("holders._held", "holders._holder_of", "holders._cancelled", "progress"),
     *("_placement._tickets", "_placement._blocked", "_placement.ready"),
-    *("_placement.capacity._reserved", "_placement.capacity._exclusive"),
+    *("_placement.capacity._reserved", "_placement.capacity._granting"),
 )
 
 

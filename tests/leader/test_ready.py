@@ -25,7 +25,7 @@ class Line:
     def push(self, run, *, priority=5, due_ms=0, handler="h", queue="default"):
         spec = JobSpec(handler, queue=queue, priority=priority)
         self.ready[run] = Ticket(due_ms, next(self.numbers), run, run, run.split("/")[0], spec, b"")
-        self.order.push(self.ready[run])
+        self.order.push([self.ready[run]])
 
     def withdraw(self, run):
         self.order.withdraw(self.ready.pop(run))
@@ -41,8 +41,8 @@ class Line:
         found = self.order.next_queue(self.offers[names])
         if found is None:
             return None
-        run = self.order.pop(*found).run
-        self.order.charge(found[0], 1, 1)
+        run = self.order.pop(*found, 1, 1)[0].run
+        self.order.charge(found[0], 1, self.order.turn_length(1))
         del self.ready[run]
         return run
 
@@ -144,6 +144,7 @@ def test_between_two_turns_of_a_namespace_each_other_one_has_one_at_most(seed: i
 @pytest.mark.parametrize("seed", range(20))
 def test_the_order_equals_a_full_scan(seed, monkeypatch):
     monkeypatch.setattr(ready, "CORRECTIONS_PER_RUN", 1_000)
+    monkeypatch.setattr(ready, "SEQUENCE_MIN", seed % 3)
     monkeypatch.setattr(ready, "GARBAGE_MIN", -20)  # compact often
     rng, line = random.Random(seed), Line(limited="pq")
     line.next(*"xyz", queues="pqrs")
@@ -176,6 +177,26 @@ def test_the_order_equals_a_full_scan(seed, monkeypatch):
                 turns[first.spec.priority, first.namespace] = step
         due_times = [ticket.due_time_ms for ticket in line.ready.values()]
         assert line.order.oldest_due_time_ms() == min(due_times, default=None)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_resumed_searches_and_long_pops_give_the_order_of_single_picks(seed):
+    def order_of(*, batched):
+        rng, line, found = random.Random(seed), Line(limited="p"), []
+        line.next(queues="pq")
+        for number in range(600):
+            due_ms = (number + rng.choice((0, 0, -50))) * 1_000 + number
+            where = {"queue": rng.choice("pqqq"), "priority": rng.choice((4, 5, 5, 6))}
+            line.push(f"{rng.choice('aab')}/{number}", due_ms=due_ms, **where)
+        (offer,) = line.offers.values()
+        while first := line.order.next_queue(offer, resume=batched and bool(found)):
+            taken = line.order.pop(*first, 7 - first[0].turn.taken if batched else 1, 1)
+            line.order.charge(first[0], len(taken), 7)
+            found += [ticket.run for ticket in taken]
+        assert (len(found), len(line.order), line.order.oldest_due_time_ms()) == (600, 0, None)
+        return found
+
+    assert order_of(batched=True) == order_of(batched=False), f"seed {seed}"
 
 
 def test_what_left_the_order_is_dropped_in_steps() -> None:

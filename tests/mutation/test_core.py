@@ -229,8 +229,8 @@ MUTATIONS = (
     Mutation(
         "a run that is held is granted again",
         lease.not_ready,
-        "not in (_PENDING, _RETRY_WAIT)",
-        "in ()",
+        "stage.state is not _PENDING and",
+        "False and",
     ),
     Mutation(
         "two grants that exclude each other share an entry",
@@ -241,12 +241,10 @@ MUTATIONS = (
     Mutation(
         "a run is granted twice in one entry",
         runs.grant_all,
-        "before.last_token == index or ",
+        "run.stage.last_token == index or ",
         "",
     ),
-    Mutation(
-        "a run is granted early", lease.not_ready, "run.stage.ready_time_ms > now_ms", "False"
-    ),
+    Mutation("a run is granted early", lease.not_ready, "stage.ready_time_ms > now_ms", "False"),
     Mutation(
         "a run is granted after its cancellation",
         lease.after_failure,
@@ -274,21 +272,21 @@ MUTATIONS = (
     ),
     Mutation(
         "overlap is blind to a run that waits for its retry",
-        run_store.index_run,
-        "if own.active else alone",
-        "if own.active else alone if run_state is _LEASED else ()",
+        run_store._enter_retry_wait,
+        "added(own.active, run.name)",
+        "own.active",
     ),
     Mutation(
         "a manual trigger is absorbed",
-        run_store.index_run,
-        "run.origin.nominal_time_ms is not None and",
-        "",
+        run_store.enter_pending,
+        "origin.nominal_time_ms is not None",
+        "True",
     ),
     Mutation(
         "a run that was granted covers more",
-        run_store.index_run,
-        "scheduled and not stage.last_token",
-        "scheduled",
+        run_store.enter_pending,
+        "not stage.last_token",
+        "True",
     ),
     # -- the ledger
     Mutation(
@@ -378,8 +376,8 @@ MUTATIONS = (
     ),
     Mutation(
         "a lease that ended is still counted",
-        run_store.unindex_run,
-        "state.queue_leases.release(spec.queue)",
+        run_store.leave_leased,
+        "state.queue_leases[spec.queue].held -= 1",
         "pass",
     ),
     Mutation(
@@ -489,7 +487,19 @@ MUTATIONS = (
     Mutation("time goes back", State.begin_entry, "max(self.time_ms, stamp_ms)", "stamp_ms"),
     Mutation("a stale token succeeds", runs.succeed_all, " or before.lease.token != token", ""),
     Mutation("a queue's limit is ignored", limits.applicable, "state.gates or ", ""),
-    Mutation("an edited job limit is ignored", put_job, "changed and job.name in", "None in"),
+    Mutation(
+        "an edited job limit is ignored",
+        put_job,
+        "job.template.max_concurrent_runs",
+        "own.max_held",
+    ),
+    Mutation("an added switch is ignored", put_job, ", job.watch is not None", ", own.watched"),
+    Mutation(
+        "a run overlaps one that forbids it",
+        lease.excluded_by,
+        "may_overlap(state, state.runs[name])",
+        "True",
+    ),
     Mutation("too many runs are kept", runs._after_end, "retain(state, own)", "pass"),
     Mutation("a paused job fires", occurrences.fire_all, "job.paused", "False", stale_fires),
     Mutation(
@@ -506,30 +516,41 @@ MUTATIONS = (
     *(
         Mutation(f"in a group, {name}", function, old, new, seeds(play_twins, SEEDS))
         for name, function, old, new in (
-            ("a run is made twice", occurrences._decide, "run.name not in state.runs", "True"),
+            (
+                "a run is made twice",
+                occurrences._decide,
+                "state.runs.setdefault(name, run) is run",
+                "not state.runs.update({name: run})",
+            ),
             (
                 "a run ends as another did",
                 runs.succeed_all,
                 "shared.get(id(before))",
                 "next(iter(shared.values()), None)",
             ),
-            ("a retry is held as a first attempt", runs.grant_all, " if is_new else None", ""),
+            ("a retry is held as a first attempt", runs._leased, " if is_new else None", ""),
             (
                 "a lease has another job's duration",
-                runs.grant_all,
-                "(before.ready_time_ms, spec.lease_duration_ms)",
+                runs._leased,
+                "before.ready_time_ms, duration_ms",
                 "before.ready_time_ms",
+            ),
+            (
+                "a lease has its neighbour's duration",
+                runs.grant_all,
+                " or spec.lease_duration_ms != duration_ms",
+                "",
             ),
             (
                 "a shared ledger is changed",
                 history._own_ledger,
-                "ledger.epoch != state.captures",
+                "own.ledger.epoch != state.captures",
                 "False",
             ),
             (
                 "listeners miss a change",
-                run_store.move_run,
-                "state.changed_runs[run.name] = run",
+                run_store.put_run,
+                "state.changed_runs[name] = run",
                 "run; state.changed_runs.setdefault(run.name, run)",
             ),
         )

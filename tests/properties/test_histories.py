@@ -47,9 +47,9 @@ def replay(log: list[tuple[int, int, list[bytes]]], state: State) -> State:
 
 def indexes(state: State) -> dict[str, object]:
     """What is derived from the records, ignoring the order of ordered sets."""
-    sets = ("runs", "pending", "scheduled", "active", "excluding", "done", "failed")
-    read = ("runs_by_job", "pending", "active", "excluding")
-    numbers = ("max_held", "held", "outdated")
+    sets = ("runs", "pending", "scheduled", "active", "done", "failed")
+    read = ("runs_by_job", "pending", "active")
+    numbers = ("max_held", "watched", "held", "outdated")
     jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
     walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
     assert sorted(walked) == jobs, "both ways to read what is due find the same"

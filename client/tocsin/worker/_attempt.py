@@ -56,6 +56,7 @@ UNREPORTABLE = _process.UNREPORTABLE
 
 _NO_ARGUMENTS = (b"{}", b"")
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+_scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
 
 
@@ -509,7 +510,7 @@ def call_arguments(
     if raw:
         return functools.partial(function, context, payload)
     try:
-        arguments = json.loads(payload) if payload not in _NO_ARGUMENTS else {}
+        arguments = _from_json(payload) if payload not in _NO_ARGUMENTS else {}
     except ValueError as error:
         raise AttemptFailed(
             f"the payload is not JSON: {error}", kind=PAYLOAD_INVALID, retryable=False
@@ -529,6 +530,16 @@ def call_arguments(
             kind=ARGUMENTS_INVALID,
         ) from None
     return functools.partial(function, context, **arguments)
+
+
+def _from_json(payload: bytes) -> object:
+    """As `json.loads`, which spends half its time on other encodings and outer whitespace."""
+    try:
+        text = payload.decode()
+        value, end = _scan_json(text)
+    except ValueError:
+        return json.loads(payload)
+    return value if end == len(text) else json.loads(payload)
 
 
 def _check_fit(function: _Function, names: tuple[str, ...]) -> None:

@@ -43,10 +43,11 @@ def traceback_of(error: BaseException) -> str:
 
 def loggable(text: str) -> str:
     """Escapes control characters and indents further lines, so the text cannot forge a log line."""
-    return "".join(map(_escaped, text.rstrip("\n")))
+    lines = text.rstrip("\n").split("\n")
+    return "\n    ".join(
+        line if line.isprintable() else "".join(map(_escaped, line)) for line in lines
+    )
 
 
 def _escaped(char: str) -> str:
-    if char == "\n":
-        return "\n    "
     return char if char.isprintable() else char.encode("unicode_escape").decode()

@@ -46,7 +46,7 @@ from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.run_index import added
-from tocsin_node.core.store.runs import index_run, new_index
+from tocsin_node.core.store.runs import ENTER
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
@@ -96,7 +96,7 @@ class Captured:
         self._zones = _Rows(state.zones, state.zones.values())
         self._calendars = _Rows(state.calendars.values())
         self._calendar_versions = _Rows(state.calendar_versions, state.calendar_versions.values())
-        self._jobs = _Rows(state.jobs.values(), map(state.ledger.get, state.jobs))
+        self._jobs = _Rows(state.jobs.values(), state.ledger.of_all_jobs())
         self._versions = _Rows(state.versions, state.versions.each())
         self._runs = _Rows(state.runs.values())
         self._requests = _Rows(state.requests, state.requests.values())
@@ -559,7 +559,7 @@ def _load_ledgers(state: State, rows: list[_Ledger]) -> None:
             ledger.fill(ranges)
             versions = ledger.versions()
         job = state.jobs[name]
-        state.ledger[job.name] = ledger
+        state.index_of(job).ledger = ledger
         for version in versions:
             if version != job.version:
                 state.versions[name, version].uses += 1
@@ -577,18 +577,18 @@ def _load_runs(state: State, rows: _Runs) -> None:
     for run, job in zip(rows.each(templates), jobs, strict=True):
         state.runs[run.name] = run
         state.usage.change_run(None, run)
-        own = state.run_indexes.get(job.name) or new_index(state, job)
+        own = state.index_of(job)
         own.runs = added(own.runs, run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
             own.outdated += 1
         if run.state not in FINAL_STATES:
-            index_run(state, own, run)
+            ENTER[run.stage.state](state, own, run)
 
 
 def _load_finished(state: State, name: str) -> None:
     run = state.runs[name]
-    index_run(state, state.run_indexes[run.job], run)
+    ENTER[run.stage.state](state, state.run_indexes[run.job], run)
 
 
 def _load_requests(state: State, rows: _Requests) -> None:

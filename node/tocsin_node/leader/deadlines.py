@@ -50,9 +50,8 @@ class Deadlines(LeaderLoop):
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None:
-            template_of = changes.state.template_of
             for run in changes.waiting:
-                if template_of(run).start_deadline_ms is not None:
+                if run.template.start_deadline_ms is not None:
                     self._watch(run.name)
 
     def _watch(self, name: str) -> None:

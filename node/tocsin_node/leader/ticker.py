@@ -192,7 +192,8 @@ class Ticker(LeaderLoop):
             in_flight.add(name)
             if isinstance(decided, tuple):
                 count += len(decided[0]) or 1
-                groups.setdefault(id(decided), (decided, []))[1].append(job)
+                group = groups.get(id(decided)) or groups.setdefault(id(decided), (decided, []))
+                group[1].append(job)
             else:
                 count += _weight(decided)
                 steps.append(decided)
@@ -243,7 +244,7 @@ class Ticker(LeaderLoop):
             refused = [
                 (name, result)
                 for name, result in zip(names, results, strict=True)
-                if isinstance(result, Rejected)
+                if type(result) is Rejected
             ]
             for name, rejected in refused:
                 job = self._replica.state.job(name)

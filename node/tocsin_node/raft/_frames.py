@@ -325,6 +325,6 @@ class FrameReader:
         end = LENGTH.size + length
         if len(kept) < end:
             return None
-        frame = bytes(kept[LENGTH.size : end])
+        frame = bytes(memoryview(kept)[LENGTH.size : end])
         del kept[:end]
         return decode(frame)

@@ -49,11 +49,12 @@ def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
 
 def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | None:
     """Why a run cannot be granted now, apart from concurrency and rate limits."""
-    if run.stage.state not in (_PENDING, _RETRY_WAIT):
+    stage = run.stage
+    if stage.state is not _PENDING and stage.state is not _RETRY_WAIT:
         return Rejected(Reason.NOT_READY, f"run {run.name} is {run.state}")
-    if run.job in state.tombstones:
+    if state.tombstones and run.job in state.tombstones:
         return Rejected(Reason.NOT_READY, f"the job of run {run.name} was deleted")
-    if run.stage.ready_time_ms > now_ms:
+    if stage.ready_time_ms > now_ms:
         return Rejected(Reason.NOT_DUE, f"run {run.name} may start at {run.ready_time_ms} ms")
     if run.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
         return Rejected(
@@ -69,11 +70,13 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
 
 def excluded_by(state: State, run: Run) -> str | None:
     """An active run of the job that this one waits for, if either does not allow overlap."""
-    own = state.run_indexes[run.job]
-    if not own.active:
-        return None
-    others = own.excluding if may_overlap(state, run) else own.active
-    return next((name for name in others if name != run.name), None)
+    for name in state.run_indexes[run.job].active:
+        if name != run.name:
+            # An active run that allows no overlap is the only active one, so the first decides.
+            return (
+                None if may_overlap(state, run) and may_overlap(state, state.runs[name]) else name
+            )
+    return None
 
 
 def deadline_ms(state: State, run: Run) -> int | None:

@@ -30,8 +30,8 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import bulk, calendars, checks, runs
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
-from tocsin_node.core.store.run_index import RunIndex
-from tocsin_node.core.store.runs import add_run, new_index, put_run
+from tocsin_node.core.store.run_index import RunIndex, added
+from tocsin_node.core.store.runs import enter_pending, put_run
 from tocsin_node.core.store.state import State
 
 _DONE = Applied()
@@ -169,7 +169,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
-    own = state.run_indexes.get(job.name) or new_index(state, job)
+    own = state.index_of(job)
     covering = _overlap(state, job, own) if own.active or own.pending else ""
     if covering is None:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
@@ -184,17 +184,20 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         put_run(state, changed(replace(run, origin=origin), revision=state.index))
     else:
         origin, stage = prepared.begins
-        run = Run(job.name + prepared.suffix, job.name, job.uid, job.version, origin, stage, spec)
+        name = job.name + prepared.suffix
+        run = Run(name, job.name, job.uid, job.version, origin, stage, spec)
         if behind:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
         # A run that its start deadline may still end is named, so that its range stays apart and
         # can become SKIPPED. When it has started or is cancelled, it gives the name up.
         if spec.start_deadline_ms is None:
-            record_run(state, job, occurrence_ms, prepared.ledgers)
+            record_run(state, job, own, occurrence_ms, prepared.ledgers)
         else:
             _record(state, job, occurrence_ms, _RUN, run=run.name)
-        if run.name not in state.runs:  # firing the same occurrence twice is a no-op
-            add_run(state, own, run)
+        if state.runs.setdefault(name, run) is run:  # firing the same occurrence twice is a no-op
+            state.changed_runs[name] = run
+            own.runs = added(own.runs, name) if own.runs else (name,)
+            enter_pending(state, own, run)
     return _covered_count(decision) if behind else 1
 
 

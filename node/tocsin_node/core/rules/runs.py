@@ -45,7 +45,16 @@ from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
 from tocsin_node.core.store.run_index import RunIndex
-from tocsin_node.core.store.runs import move_run, put_run, release_version, retain, retire_run
+from tocsin_node.core.store.runs import (
+    LEAVE,
+    enter_done,
+    enter_leased,
+    leave_leased,
+    put_run,
+    release_version,
+    retain,
+    retire_run,
+)
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
@@ -62,22 +71,23 @@ def grant(state: State, command: Grant) -> Result:
 
 def grant_all(state: State, group: Grants) -> list[Result]:
     """Grants runs in order; each is checked against the grants before it."""
-    index, now_ms = state.index, state.time_ms
+    index, now_ms, runs, changed_runs = state.index, state.time_ms, state.runs, state.changed_runs
     results: list[Result] = []
-    first_attempts: dict[tuple[int, int] | None, RunProgress] = {}
+    first_attempts: dict[tuple[int, int], RunProgress] = {}
+    before, duration_ms = None, 0
     for name in group.runs:
-        run = state.runs.get(name)
+        run = runs.get(name)
         if run is None:
             results.append(checks.no_run(name))
             continue
-        own, spec, before = state.run_indexes[run.job], run.template, run.stage
+        own, spec = state.waiting.get(run.name) or state.run_indexes[run.job], run.template
         refusal = leases.not_ready(state, own, run, now_ms)
-        scopes = () if refusal else limits.applicable(state, own, run)
+        scopes = limits.applicable(state, own, run) if refusal is None else ()
         if scopes:
             refusal = limits.refused_by(run, scopes, now_ms)
         # Grants in one entry share a token, but a token must order runs that exclude each other.
         if own.granted_index == index and (
-            before.last_token == index or spec.overlap is not _ALLOW
+            run.stage.last_token == index or spec.overlap is not _ALLOW
         ):
             message = f"job {run.job} had a grant in the same entry"
             refusal = refusal or Rejected(Reason.BLOCKED, message)
@@ -88,22 +98,33 @@ def grant_all(state: State, group: Grants) -> list[Result]:
             continue
         if spec.start_deadline_ms is not None:
             _close_ranges(state, run)
-        # Runs unchanged since their creation differ in these two values only.
-        is_new = before.revision == run.origin.create_index and not (
-            before.last_token or before.hand_retry_count or before.refused_count
-        )
-        key = (before.ready_time_ms, spec.lease_duration_ms) if is_new else None
-        after = first_attempts.get(key)
-        if after is None:
-            holder = group.worker_id, group.instance_id
-            lease = Lease(index, before.attempt_count + 1, *holder, now_ms, spec.lease_duration_ms)
-            after = leases.granted(before, lease, index=index)
-            if is_new:
-                first_attempts[key] = after
-        held = replace(run, stage=after)
-        move_run(state, own, run, held)
+        if run.stage is not before or spec.lease_duration_ms != duration_ms:
+            before, duration_ms = run.stage, spec.lease_duration_ms
+            leave, after = LEAVE[before.state], _leased(state, group, run, first_attempts)
+        held = runs[run.name] = changed_runs[run.name] = replace(run, stage=after)
+        leave(state, own, run)
+        enter_leased(state, own, held)
         results.append(Applied(held))
     return results
+
+
+def _leased(
+    state: State, group: Grants, run: Run, first_attempts: dict[tuple[int, int], RunProgress]
+) -> RunProgress:
+    """A run's progress after its grant. First attempts share theirs through the cache."""
+    before, duration_ms = run.stage, run.template.lease_duration_ms
+    is_new = before.revision == run.origin.create_index and not (
+        before.last_token or before.hand_retry_count or before.refused_count
+    )
+    key = before.ready_time_ms, duration_ms  # all that new runs can differ in
+    after = first_attempts.get(key) if is_new else None
+    if after is None:
+        holder = group.worker_id, group.instance_id
+        lease = Lease(state.index, before.attempt_count + 1, *holder, state.time_ms, duration_ms)
+        after = leases.granted(before, lease, index=state.index)
+        if is_new:
+            first_attempts[key] = after
+    return after
 
 
 def complete(state: State, command: Complete) -> Result:
@@ -138,12 +159,12 @@ def complete(state: State, command: Complete) -> Result:
 def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
     """Records successes in order. Runs that shared their progress record still do."""
     results: list[Result] = []
-    shared: dict[
-        int, tuple[RunProgress, RunProgress]
-    ] = {}  # keeps the old record, so its id is not reused
+    runs, changed_runs, previous = state.runs, state.changed_runs, None
+    # By the id of the old record, which is kept so that its id is not reused.
+    shared: dict[int, tuple[RunProgress, RunProgress]] = {}
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
-        run = state.runs.get(name)
+        run = runs.get(name)
         if run is None:
             results.append(checks.no_run(name))
             continue
@@ -151,17 +172,25 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
         if before.lease is None or before.lease.token != token:
             results.append(_answer_without_lease(state, run, token, _SUCCEEDED))
             continue
-        known = shared.get(id(before))
-        if known is None:
-            after = leases.succeeded(
-                before, now_ms=state.time_ms, index=state.index, details=details
+        if before is not previous:
+            known = shared.get(id(before))
+            if known is None:
+                after = leases.succeeded(
+                    before, now_ms=state.time_ms, index=state.index, details=details
+                )
+                known = shared[id(before)] = after, before
+            (after, previous), has_bytes = (
+                known,
+                bool(details or before.attempts or before.checkpoint),
             )
-            known = shared[id(before)] = after, before
-        ended = replace(run, stage=known[0], result=output)
-        if output or details or before.attempts or before.checkpoint:
+        ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
+        if has_bytes:
             state.usage.change_run(run, ended)
+        elif output:
+            state.usage.add_output(run.name, state.index, len(output))
         own = state.run_indexes[run.job]
-        move_run(state, own, run, ended)
+        leave_leased(state, own, run)
+        enter_done(state, own, ended)
         _after_end(state, ended, own)
         results.append(Applied(ended))
     return results
@@ -453,12 +482,11 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         dependants.start(state, run)
     if state.subscriptions:
         notifications.run_ended(state, run)
-    job = state.jobs[run.job]
-    if job.watch is not None:
+    if own.watched:
         alerts.set_back(state, run)
     if len(own.done) + len(own.failed) > state.limits.runs_per_job:
         retain(state, own)
-    if job.deleted:
+    if state.tombstones and run.job in state.tombstones:
         drop_if_gone(state, run.job)
 
 

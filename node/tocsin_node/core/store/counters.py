@@ -5,14 +5,15 @@ Counters are derived from the runs and are not replicated. A job's counter is it
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
-
-import msgspec
+from dataclasses import dataclass
 
 from tocsin_node.core.model import JobSpec, Scope, ScopeKind, ScopeLimits, namespace_of
 
 
-class LeaseCounter(msgspec.Struct, gc=False, eq=False):
+@dataclass(slots=True, eq=False)
+class LeaseCounter:
     """The live leases of one scope."""
 
     scope: Scope
@@ -32,30 +33,30 @@ class LeaseCounters(dict[str, LeaseCounter]):
     Unused counters are removed only between entries, because they record the entry's grants.
     """
 
-    __slots__ = ("_gates", "_kind", "maybe_unused")
+    __slots__ = ("_created", "_gates", "_kind", "_rotation")
 
     def __init__(self, kind: ScopeKind, gates: Mapping[Scope, ScopeLimits]) -> None:
         self._kind, self._gates = kind, gates
-        self.maybe_unused: list[str] = []
+        self._rotation: deque[str] = deque()  # all names, in the order of their next check
+        self._created = 0  # since the last check
 
     def __missing__(self, name: str) -> LeaseCounter:
         scope = self._kind, name
         counter = self[name] = LeaseCounter(scope, self._gates.get(scope))
-        self.maybe_unused.append(name)
+        self._rotation.append(name)
+        self._created += 1
         return counter
 
-    def release(self, name: str) -> None:
-        counter = self[name]
-        counter.held -= 1
-        if not counter.held:
-            self.maybe_unused.append(name)
-
     def remove_unused(self) -> None:
-        for name in self.maybe_unused:
-            counter = self.get(name)
-            if counter is not None and not (counter.held or counter.references or counter.gate):
+        """Checks two counters for each new one, so unused ones cannot accumulate."""
+        for _ in range(min(2 * self._created, len(self))):
+            name = self._rotation.popleft()
+            counter = self[name]
+            if counter.held or counter.references or counter.gate:
+                self._rotation.append(name)
+            else:
                 del self[name]
-        self.maybe_unused.clear()
+        self._created = 0
 
 
 def key_scope(job: str, spec: JobSpec) -> Scope | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span
 from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
@@ -20,7 +21,7 @@ _RUN = Outcome.RUN
 
 def begin_ledger(state: State, name: str, floor_ms: int) -> None:
     """Begins the ledger of a job that decides times before its creation."""
-    state.ledger[name] = Ledger(floor_ms, epoch=state.captures)
+    state.index_of(state.jobs[name]).ledger = Ledger(floor_ms, epoch=state.captures)
 
 
 def record_range(
@@ -46,15 +47,15 @@ def record_range(
         _forget_spans(state, job, ledger)
 
 
-def record_run(state: State, job: Job, time_ms: int, cache: LedgerCache) -> None:
+def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: LedgerCache) -> None:
     """Records that an occurrence ran. Jobs with the same single range share one ledger.
 
     Args:
         cache: valid for one nominal time within one entry.
     """
-    key = job.version, state.ledger.get(job.name, job.anchor_time_ms)
+    key = job.version, own.ledger or job.anchor_time_ms
     if (after := cache.get(key)) is not None:
-        state.ledger[job.name] = after
+        own.ledger = after
         return
     record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
     before, after = key[1], state.ledger[job.name]
@@ -83,12 +84,12 @@ def divide_range(state: State, job: str, old: Range, parts: list[Range]) -> None
 
 def _own_ledger(state: State, job: Job) -> Ledger:
     """A job's ledger to write into: a capture that may still be read from keeps the old one."""
-    ledger = state.ledger.get(job.name)
-    if ledger is None:
-        ledger = state.ledger[job.name] = Ledger(job.anchor_time_ms, (), state.captures)
-    elif ledger.epoch != state.captures:
-        ledger = state.ledger[job.name] = ledger.copy(state.captures)
-    return ledger
+    own = state.index_of(job)
+    if own.ledger is None:
+        own.ledger = Ledger(job.anchor_time_ms, (), state.captures)
+    elif own.ledger.epoch != state.captures:
+        own.ledger = own.ledger.copy(state.captures)
+    return own.ledger
 
 
 def end_version(state: State, job: Job) -> None:
@@ -109,8 +110,8 @@ def keep_version(state: State, job: Job) -> None:
     uses = 0
     if (own := state.run_indexes.get(job.name)) is not None:
         uses, own.outdated = len(own.runs) - own.outdated, len(own.runs)
-    if (kept := state.ledger.get(job.name)) is not None:
-        uses += kept.versions().count(job.version)
+        if own.ledger is not None:
+            uses += own.ledger.versions().count(job.version)
     if uses:
         state.versions[job.name, job.version] = PastVersion(job.spec, uses)
         state.usage.payload_bytes += len(job.payload)

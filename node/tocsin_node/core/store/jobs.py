@@ -10,7 +10,7 @@ from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
-from tocsin_node.core.store.runs import drop_index, drop_run
+from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
 _K = TypeVar("_K", bound=Hashable)
@@ -33,8 +33,8 @@ def put_job(state: State, job: Job) -> None:
             use_calendars(state, job.template, +1)
             keep_version(state, before)
         state.jobs[job.name] = job
-        if changed and job.name in state.run_indexes:
-            state.run_indexes[job.name].max_held = job.template.max_concurrent_runs
+        if (own := state.run_indexes.get(job.name)) is not None:
+            own.max_held, own.watched = job.template.max_concurrent_runs, job.watch is not None
         if changed or moved:
             state.due.add(job)
         if changed:
@@ -76,10 +76,10 @@ def drop_job(state: State, name: str) -> None:
     state.jobs_by_namespace[namespace_of(name)] -= 1
     state.due.leave(job)
     unindex_key(state, job)
-    drop_index(state, name)
     state.usage.payload_bytes -= len(job.payload)
-    if (ledger := state.ledger.pop(name, None)) is not None:
-        for version in ledger.versions():
+    if (own := state.run_indexes.pop(name, None)) is not None:
+        own.namespace.references -= 1
+        for version in own.ledger.versions() if own.ledger else ():
             leave_version(state, job, version)
     use_calendars(state, job.template, -1)
     state.failing.pop(name, None)

@@ -15,6 +15,7 @@ import msgspec
 
 from tocsin_node.core.model import Scope, ScopeKind
 from tocsin_node.core.store.counters import LeaseCounter
+from tocsin_node.core.store.ledger import Ledger
 
 OrderedSet = dict[str, None]
 # An ordered set. Most hold no name or one, and are then a tuple, which is a quarter of the size.
@@ -31,12 +32,13 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     name: str
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
+    watched: bool  # the job has a dead-man's switch
+    ledger: Ledger | None = None  # replicated, unlike the rest; here it needs no table of its own
     runs: Names = ()  # all, in order of creation
     pending: Names = ()
     scheduled: Names = ()  # pending occurrences that were never granted
     shuffled: bool = False  # `scheduled` may not be in order of nominal time
     active: Names = ()  # LEASED or RETRY_WAIT
-    excluding: Names = ()  # active runs that allow no overlap
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()
     outdated: int = 0  # how many of `runs` execute a past version of the job
@@ -68,21 +70,22 @@ def without(names: Names, name: str) -> Names:
 class Finished:
     """The runs that have ended, in order of their end, kept by the log index of it."""
 
-    __slots__ = ("_buckets", "_count")
+    __slots__ = ("_buckets", "_count", "_newest", "_newest_index")
 
     def __init__(self) -> None:
         self._buckets: OrderedDict[int, OrderedSet] = OrderedDict()
         self._count = 0
+        self._newest: OrderedSet = {}  # the bucket of `_newest_index`, unless it is empty
+        self._newest_index = 0
 
     def __len__(self) -> int:
         return self._count
 
     def add(self, name: str, end_index: int) -> None:
-        key = end_index >> FINISHED_SHIFT
-        bucket = self._buckets.get(key)
-        if bucket is None:
-            bucket = self._buckets[key] = {}
-        bucket[name] = None
+        if end_index != self._newest_index or not self._newest:
+            self._newest = self._buckets.setdefault(end_index >> FINISHED_SHIFT, {})
+            self._newest_index = end_index
+        self._newest[name] = None
         self._count += 1
 
     def drop(self, name: str, end_index: int) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from tocsin_node.core.model import (
     Cause,
-    Job,
-    Overlap,
     Run,
     RunState,
     Scope,
@@ -17,37 +15,26 @@ from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.state import State
 
-# Looking up a member of an enumeration costs more than what is done with it.
-_PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
-_FAILED, _BACKFILL, _ALLOW = RunState.FAILED, Cause.BACKFILL, Overlap.ALLOW
+_BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
 
 
 def put_run(state: State, run: Run) -> None:
-    """Stores any new or changed run."""
-    own = state.run_indexes.get(run.job) or new_index(state, state.jobs[run.job])
-    before = state.runs.get(run.name)
-    state.usage.change_run(before, run)
-    if before is None:
-        add_run(state, own, run)
-    elif before.stage.state is run.stage.state:
-        state.runs[run.name] = state.changed_runs[run.name] = run
-    else:
-        move_run(state, own, before, run)
+    """Stores any new or changed run.
 
-
-def add_run(state: State, own: RunIndex, run: Run) -> None:
-    """Stores a new run. The caller accounts for its bytes, if it has any."""
+    Loops that know a run's old and new state call the `leave_` and `enter_` functions directly.
+    """
     name = run.name
+    own = state.index_of(state.jobs[run.job])
+    before = state.runs.get(name)
+    state.usage.change_run(before, run)
     state.runs[name] = state.changed_runs[name] = run
-    own.runs = added(own.runs, name) if own.runs else (name,)
-    index_run(state, own, run)
-
-
-def move_run(state: State, own: RunIndex, before: Run, run: Run) -> None:
-    """Stores a run in a new state. The caller accounts for its bytes, if they changed."""
-    state.runs[run.name] = state.changed_runs[run.name] = run
-    unindex_run(state, own, before)
-    index_run(state, own, run)
+    if before is None:
+        own.runs = added(own.runs, name)
+    elif before.stage.state is run.stage.state:
+        return
+    else:
+        LEAVE[before.stage.state](state, own, before)
+    ENTER[run.stage.state](state, own, run)
 
 
 def retire_run(state: State, name: str) -> None:
@@ -75,7 +62,7 @@ def retain(state: State, own: RunIndex) -> None:
 def drop_run(state: State, name: str) -> None:
     run = state.runs.pop(name)
     own = state.run_indexes[run.job]
-    unindex_run(state, own, run)
+    LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.change_run(run, None)
     if own.outdated:
@@ -93,104 +80,120 @@ def release_version(state: State, run: Run) -> None:
         leave_version(state, job, run.version)
 
 
-def index_run(state: State, own: RunIndex, run: Run) -> None:
-    """Adds a run to the indexes of its state."""
+def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     name, stage = run.name, run.stage
-    run_state = stage.state
     alone = own.runs if type(own.runs) is tuple else (name,)  # a job's only run shares its tuple
-    if run_state is _PENDING:
-        state.waiting[name] = None
-        own.namespace.waiting += 1
-        own.pending = added(own.pending, name) if own.pending else alone
-        scheduled = run.origin.nominal_time_ms is not None and run.origin.cause is not _BACKFILL
-        if scheduled and not stage.last_token:
-            if stage.hand_retry_count:
-                own.shuffled = True
-            own.scheduled = added(own.scheduled, name) if own.scheduled else alone
-    elif run_state is _LEASED or run_state is _RETRY_WAIT:
-        spec = run.template
-        own.active = added(own.active, name) if own.active else alone
-        if spec.overlap is not _ALLOW:
-            own.excluding = added(own.excluding, name) if own.excluding else alone
-        if run_state is _RETRY_WAIT:
-            state.waiting[name] = None
-            own.namespace.waiting += 1
-            return
-        state.leases[name] = token = stage.last_token
-        queue, namespace = state.queue_leases[spec.queue], own.namespace
-        queue.held += 1
-        namespace.held += 1
-        own.held += 1
-        queue.granted_index = namespace.granted_index = own.granted_index = token
-        if spec.concurrency_key:
-            key = state.key_leases[key_name(run.job, spec)]
-            key.held += 1
-            key.granted_index = token
-            index_stray(state, run)
-    else:
-        state.finished.add(name, stage.end_index)
-        state.run_drops_left += 1
-        if run_state is _FAILED:
-            own.failed = state.failed[run.job] = added(own.failed, name)
-            state.failed_count += 1
-            own.namespace.failed += 1
-        else:
-            own.done = added(own.done, name) if own.done else alone
+    state.waiting[name] = own
+    own.namespace.waiting += 1
+    own.pending = added(own.pending, name) if own.pending else alone
+    origin = run.origin
+    if (
+        origin.nominal_time_ms is not None
+        and origin.cause is not _BACKFILL
+        and not stage.last_token
+    ):
+        if stage.hand_retry_count:
+            own.shuffled = True
+        own.scheduled = added(own.scheduled, name) if own.scheduled else alone
 
 
-def unindex_run(state: State, own: RunIndex, run: Run) -> None:
-    """Removes a run from the indexes of its state."""
-    name, run_state = run.name, run.stage.state
-    if run_state is _PENDING:
-        del state.waiting[name]
-        own.namespace.waiting -= 1
-        if len(own.pending) == 1:
-            own.pending = own.scheduled = ()
+def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
+    name = run.name
+    del state.waiting[name]
+    own.namespace.waiting -= 1
+    if len(own.pending) == 1:
+        own.pending = own.scheduled = ()
+        if own.shuffled:
             own.shuffled = False
-        else:
-            own.pending, own.scheduled = without(own.pending, name), without(own.scheduled, name)
-    elif run_state is _LEASED or run_state is _RETRY_WAIT:
-        if len(own.active) == 1:
-            own.active = own.excluding = ()
-        else:
-            own.active, own.excluding = without(own.active, name), without(own.excluding, name)
-        if run_state is _RETRY_WAIT:
-            del state.waiting[name]
-            own.namespace.waiting -= 1
-            return
-        del state.leases[name]
-        spec = run.template
-        own.held -= 1
-        state.queue_leases.release(spec.queue)
-        own.namespace.held -= 1
-        if spec.concurrency_key:
-            state.key_leases.release(key_name(run.job, spec))
-            unindex_stray(state, name)
     else:
-        state.finished.drop(name, run.stage.end_index)
-        if run_state is not _FAILED:
-            own.done = without(own.done, name)
-            return
-        own.failed = without(own.failed, name)
-        state.failed_count -= 1
-        own.namespace.failed -= 1
-        if not own.failed:
-            del state.failed[run.job]
+        own.pending, own.scheduled = without(own.pending, name), without(own.scheduled, name)
 
 
-def new_index(state: State, job: Job) -> RunIndex:
-    """Creates a job's run index, which lasts until the job is removed."""
-    name = job.name
-    namespace = state.namespace_leases[name.partition("/")[0]]
-    namespace.references += 1
-    own = state.run_indexes[name] = RunIndex(name, namespace, job.template.max_concurrent_runs)
-    return own
+def enter_leased(state: State, own: RunIndex, run: Run) -> None:
+    name, spec = run.name, run.template
+    own.active = added(own.active, name) if own.active else (name,)
+    queue, namespace = state.queue_leases[spec.queue], own.namespace
+    queue.held += 1
+    namespace.held += 1
+    own.held += 1
+    state.leases[name] = token = run.stage.last_token
+    queue.granted_index = namespace.granted_index = own.granted_index = token
+    if spec.concurrency_key:
+        key = state.key_leases[key_name(run.job, spec)]
+        key.held += 1
+        key.granted_index = token
+        index_stray(state, run)
 
 
-def drop_index(state: State, job: str) -> None:
-    if (own := state.run_indexes.pop(job, None)) is not None:
-        own.namespace.references -= 1
-        state.namespace_leases.maybe_unused.append(own.namespace.scope[1])
+def leave_leased(state: State, own: RunIndex, run: Run) -> None:
+    name, spec = run.name, run.template
+    own.active = () if len(own.active) == 1 else without(own.active, name)
+    del state.leases[name]
+    own.held -= 1
+    own.namespace.held -= 1
+    state.queue_leases[spec.queue].held -= 1
+    if spec.concurrency_key:
+        state.key_leases[key_name(run.job, spec)].held -= 1
+        unindex_stray(state, name)
+
+
+def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:
+    own.active = added(own.active, run.name)
+    state.waiting[run.name] = own
+    own.namespace.waiting += 1
+
+
+def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
+    own.active = without(own.active, run.name)
+    del state.waiting[run.name]
+    own.namespace.waiting -= 1
+
+
+def enter_done(state: State, own: RunIndex, run: Run) -> None:
+    state.finished.add(run.name, run.stage.end_index)
+    state.run_drops_left += 1
+    own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
+
+
+def _leave_done(state: State, own: RunIndex, run: Run) -> None:
+    state.finished.drop(run.name, run.stage.end_index)
+    own.done = without(own.done, run.name)
+
+
+def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
+    state.finished.add(run.name, run.stage.end_index)
+    state.run_drops_left += 1
+    own.failed = state.failed[run.job] = added(own.failed, run.name)
+    state.failed_count += 1
+    own.namespace.failed += 1
+
+
+def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
+    state.finished.drop(run.name, run.stage.end_index)
+    own.failed = without(own.failed, run.name)
+    state.failed_count -= 1
+    own.namespace.failed -= 1
+    if not own.failed:
+        del state.failed[run.job]
+
+
+# Add a run to the indexes of a state, and remove it from them.
+ENTER = {
+    RunState.PENDING: enter_pending,
+    RunState.LEASED: enter_leased,
+    RunState.RETRY_WAIT: _enter_retry_wait,
+    RunState.SUCCEEDED: enter_done,
+    RunState.CANCELLED: enter_done,
+    RunState.FAILED: _enter_failed,
+}
+LEAVE = {
+    RunState.PENDING: _leave_pending,
+    RunState.LEASED: leave_leased,
+    RunState.RETRY_WAIT: _leave_retry_wait,
+    RunState.SUCCEEDED: _leave_done,
+    RunState.CANCELLED: _leave_done,
+    RunState.FAILED: _leave_failed,
+}
 
 
 def scopes_of(state: State, run: Run) -> tuple[Scope, ...]:

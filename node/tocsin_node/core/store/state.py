@@ -9,7 +9,7 @@ Dicts that stand for ordered sets map to None, since a set's order differs from 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
 from typing import TypeVar
 
@@ -58,17 +58,21 @@ RUNS_DROPPED_MAX = 500
 _D = TypeVar("_D")
 
 
-class _Ledgers(dict[str, Ledger]):
+class _Ledgers:
     """Ledgers by job name. A job that has decided nothing yields an empty one, not stored."""
 
-    __slots__ = ("_jobs",)
+    __slots__ = ("_indexes", "_jobs")
 
-    def __init__(self, jobs: dict[str, Job]) -> None:
-        keep_hashes(self)
-        self._jobs = jobs
+    def __init__(self, jobs: dict[str, Job], indexes: dict[str, RunIndex]) -> None:
+        self._jobs, self._indexes = jobs, indexes
 
-    def __missing__(self, name: str) -> Ledger:
-        return Ledger(self._jobs[name].anchor_time_ms)
+    def __getitem__(self, name: str) -> Ledger:
+        own = self._indexes.get(name)
+        return (own.ledger if own else None) or Ledger(self._jobs[name].anchor_time_ms)
+
+    def of_all_jobs(self) -> Iterator[Ledger | None]:
+        """The stored ledger of each job, in the order of the jobs."""
+        return (own.ledger if own else None for own in map(self._indexes.get, self._jobs))
 
 
 class _ByJob:
@@ -118,7 +122,6 @@ class State:
         "dropped_events",
         "due",
         "entry_events",
-        "excluding",
         "failed",
         "failed_count",
         "failing",
@@ -181,7 +184,6 @@ class State:
         self.runs: dict[str, Run] = keep_hashes({})  # in order of creation
         # By job name and version: past ones that something refers to. A present one is the job's.
         self.versions = PastVersions()
-        self.ledger = _Ledgers(self.jobs)
         self.requests = Requests(on_names)
         self.fences = Fences()
         self.access = Access()
@@ -210,12 +212,12 @@ class State:
         self.changed_zones: dict[tuple[str, str], None] = {}  # whose rules are kept from now on
         # -- indexes
         self.jobs_by_namespace: Counter[str] = Counter()
-        self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job, from its first run on
+        self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job; see `index_of`
+        self.ledger = _Ledgers(self.jobs, self.run_indexes)
         self.runs_by_job = _ByJob(self.run_indexes, "runs")
         self.active = _ByJob(self.run_indexes, "active")
-        self.excluding = _ByJob(self.run_indexes, "excluding")
         self.pending = _ByJob(self.run_indexes, "pending")
-        self.waiting: OrderedSet = keep_hashes({})  # runs in PENDING or RETRY_WAIT
+        self.waiting: dict[str, RunIndex] = keep_hashes({})  # runs in PENDING or RETRY_WAIT
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
         self.key_limits: dict[Scope, Counter[int]] = {}  # what applies to each concurrency key
@@ -266,13 +268,14 @@ class State:
             return job.spec
         return self.versions[name, version].spec
 
-    def template_and_payload(self, name: str, version: int) -> tuple[JobSpec, bytes]:
-        """A version of a job's definition, of which the payload may be missing, and the payload."""
-        job = self.jobs.get(name)
-        if job is not None and job.version == version:
-            return job.template, job.payload
-        spec = self.versions[name, version].spec
-        return spec, spec.payload
+    def payload_of(self, run: Run) -> bytes:
+        """What a run's handler is given: its own payload, or that of its version of the job."""
+        if run.origin.payload is not None:
+            return run.origin.payload
+        job = self.jobs[run.job]
+        if job.version == run.version:
+            return job.payload
+        return self.versions[run.job, run.version].spec.payload
 
     def held_in(self, scope: Scope) -> int:
         """How many live leases a scope has."""
@@ -331,6 +334,17 @@ class State:
         if self.changed_gates:
             self.quotas.configure(self.access.namespaces.values(), self.waiting)
 
+    def index_of(self, job: Job) -> RunIndex:
+        """A job's run index. It is created on first use and lasts until the job is removed."""
+        name = job.name
+        own = self.run_indexes.get(name)
+        if own is None:
+            namespace = self.namespace_leases[name.partition("/")[0]]
+            namespace.references += 1
+            most, watched = job.template.max_concurrent_runs, job.watch is not None
+            own = self.run_indexes[name] = RunIndex(name, namespace, most, watched)
+        return own
+
     def begin_term(self, term: Term) -> None:
         self.term = term.term
         self.terms.append(term)
@@ -348,7 +362,6 @@ class State:
         del self.gates[scope]
         kind, name = scope
         self.counters[kind][name].gate = None
-        self.counters[kind].maybe_unused.append(name)
         self.changed_gates[scope] = None
 
     def spend(self, scope: Scope, gate: ScopeLimits) -> None:

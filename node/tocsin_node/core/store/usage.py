@@ -37,10 +37,17 @@ class Usage:
                 if attempt.error_message or attempt.details:
                     size += len(attempt.error_message.encode()) + len(attempt.details)
             if size:
-                self._outputs.setdefault(stage.attempts[-1].end_index, {})[after.name] = size
-                self.output_bytes += size
+                self.add_output(after.name, stage.attempts[-1].end_index, size)
         if sizes is not None and not sizes:  # last, so that a refilled group keeps its place
             del self._outputs[key]
+
+    def add_output(self, run: str, end_index: int, size: int) -> None:
+        """Accounts for the output of a run that had none."""
+        sizes = self._outputs.get(end_index)
+        if sizes is None:
+            sizes = self._outputs[end_index] = {}
+        sizes[run] = size
+        self.output_bytes += size
 
     def oldest_outputs(self) -> list[str]:
         """The runs whose output is oldest, in an order that is the same on every node."""

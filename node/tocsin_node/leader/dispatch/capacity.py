@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
-from tocsin_node.core.model import JobSpec, Overlap, Run, Scope, ScopeKind
+from tocsin_node.core.model import JobSpec, Overlap, Scope, ScopeKind
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules import limits
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
@@ -22,8 +22,8 @@ class Capacity:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._reserved: dict[Scope, int] = {}  # grants in flight, except those in `_exclusive`
-        self._exclusive: set[str] = set()  # jobs with a grant in flight that forbids overlap
+        self._reserved: dict[Scope, int] = {}  # grants in flight; of jobs, those that may overlap
+        self._granting: set[str] = set()  # jobs with a grant in flight
         self._refills: list[tuple[int, Scope]] = []  # heap of when empty buckets admit a run again
         self._refill_times: dict[Scope, int] = {}
 
@@ -32,13 +32,12 @@ class Capacity:
 
     def room(self, scope: Scope) -> int:
         """How many more runs a queue or namespace may start now."""
-        state = self._replica.state
-        gate = state.gates.get(scope)
-        if gate is None:
+        counter = self._replica.state.counters[scope[0]].get(scope[1])
+        if counter is None or (gate := counter.gate) is None:
             return UNLIMITED
         if gate.paused:
             return 0
-        room = gate.max_held - state.held_in(scope) if gate.max_held else UNLIMITED
+        room = gate.max_held - counter.held if gate.max_held else UNLIMITED
         if gate.rate_runs:
             now_ms = self._replica.clock.now_ms()
             permits = limits.level(gate, now_ms) // gate.rate_interval_ms
@@ -63,40 +62,43 @@ class Capacity:
             self._refill_times.pop(scope, None)
             yield scope
 
-    def blocker(self, ticket: Ticket, run: Run) -> Scope | None:
+    def blocker(self, ticket: Ticket) -> Scope | None:
         """The job, concurrency key or missing queue grant that blocks a run now, if any."""
-        state, job, spec = self._replica.state, ticket.job, ticket.spec
-        if state.access.withholds(spec.queue, job):
+        state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
+        assert own is not None, "only a run that exists can be blocked"
+        if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
-        if job in self._exclusive or job in state.tombstones or rules.excluded_by(state, run):
+        if job in self._granting and (
+            spec.overlap is not _ALLOW or (JOB, job) not in self._reserved
+        ):
+            return JOB, job  # this run, or the one in flight, forbids overlap
+        if job in state.tombstones or (
+            own.active and rules.excluded_by(state, state.runs[ticket.run])
+        ):
             return JOB, job
-        if spec.overlap is _ALLOW:
-            if self.room_for(run, (JOB, job)) <= 0:
-                return JOB, job
-        elif self._reserved and (JOB, job) in self._reserved:
+        if own.max_held and spec.overlap is _ALLOW and self.room_for(ticket, (JOB, job)) <= 0:
             return JOB, job
         if spec.concurrency_key:
             key = key_scope(ticket.namespace, spec)
-            if self.room_for(run, key) <= 0:
+            if self.room_for(ticket, key) <= 0:
                 return key
         return None
 
-    def room_for(self, run: Run, scope: Scope) -> int:
+    def room_for(self, ticket: Ticket, scope: Scope) -> int:
         """How many more runs the concurrency limit of a run's job or key admits."""
         state = self._replica.state
-        most = limits.most_held(state, run, scope)
+        most = limits.most_held(state, state.runs[ticket.run], scope)
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED
 
     def is_granting(self, job: str) -> bool:
-        return job in self._exclusive or (JOB, job) in self._reserved
+        return job in self._granting
 
     def reserve_run(self, ticket: Ticket, reserved: dict[Scope, int]) -> None:
         """Counts a grant against its job and concurrency key."""
         spec = ticket.spec
+        self._granting.add(ticket.job)
         if spec.overlap is _ALLOW:
             self.reserve((JOB, ticket.job), 1, reserved)
-        else:
-            self._exclusive.add(ticket.job)
         if spec.concurrency_key:
             self.reserve(key_scope(ticket.namespace, spec), 1, reserved)
 
@@ -106,10 +108,12 @@ class Capacity:
         reserved[scope] = reserved.get(scope, 0) + count
 
     def release(self, tickets: Iterable[Ticket], reserved: dict[Scope, int]) -> None:
-        self._exclusive.difference_update([ticket.job for ticket in tickets])
+        self._granting.difference_update([ticket.job for ticket in tickets])
         for scope, count in reserved.items():
             if left := self._reserved.pop(scope) - count:
                 self._reserved[scope] = left
+                if scope[0] is JOB:
+                    self._granting.add(scope[1])
 
 
 def key_scope(namespace: str, spec: JobSpec) -> Scope:

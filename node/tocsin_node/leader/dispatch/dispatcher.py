@@ -12,8 +12,6 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
-from msgspec.structs import replace
-
 from tocsin_node.core.batch import Fires, Grants, Group, size
 from tocsin_node.core.command import Command, Release, TriggerJob
 from tocsin_node.core.model import (
@@ -23,7 +21,7 @@ from tocsin_node.core.model import (
     RunState,
     utc_name,
 )
-from tocsin_node.core.result import Reason, Rejected, Result
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
@@ -105,11 +103,11 @@ class Dispatcher(LeaderLoop):
         for stage, names in changes.leased:
             self._on_leased(stage, names)
         returned = [run.name for run in changes.waiting if run.stage.last_token]
+        placement.remove(self.holders.not_held(changes.over))
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
             if (session := self.sessions.get(instance_id)) is not None:
                 self.sessions.reconsider(session)
-        placement.remove(changes.over)
         if changes.waiting:
             placement.place(changes.waiting)
         placement.limits_changed(changes)
@@ -231,10 +229,7 @@ class Dispatcher(LeaderLoop):
         state = self._replica.state
         if (run := state.runs.get(ticket.run)) is None:
             return False
-        payload = (
-            state.definition(run.job, run.version).payload if run.payload is None else run.payload
-        )
-        return (run.template, payload) != (replace(ticket.spec, payload=b""), ticket.payload)
+        return (run.template, state.payload_of(run)) != (ticket.spec, ticket.payload)
 
     def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
         """Sends a session what it was granted, as far as that still holds."""
@@ -244,7 +239,7 @@ class Dispatcher(LeaderLoop):
         lost: list[Release] = []
         for ticket, result in zip(batch.tickets, results, strict=True):
             name, spec, payload = ticket.run, ticket.spec, ticket.payload
-            if isinstance(result, Rejected):
+            if not isinstance(result, Applied):  # faster than a check that fails
                 self._refused(name, result)
                 continue
             granted = result.value

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import filterfalse
 
 from tocsin_node.core.model import JobSpec
 from tocsin_node.replica import Replica
@@ -34,6 +35,9 @@ class Holders:
         """The fencing tokens of a worker process, by run."""
         tokens = self._replica.state.leases
         return {run: tokens[run] for run in self._held.get(instance_id, ()) if run in tokens}
+
+    def not_held(self, names: Sequence[str]) -> Iterator[str]:
+        return filterfalse(self._holder_of.__contains__, names)
 
     def processes(self) -> Iterator[tuple[str, str, int]]:
         """Yields the worker id, instance id and number of leases of each holder."""

@@ -9,7 +9,6 @@ import itertools
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
-from sys import intern
 
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
@@ -23,6 +22,7 @@ from tocsin_node.leader.dispatch.ready import (
     QUEUE,
     READY,
     SKIPS_MAX,
+    UNLIMITED,
     Offer,
     Place,
     Pool,
@@ -35,7 +35,7 @@ from tocsin_node.leader.loop import SLEEP_MS_MAX
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.slicing import TimeSlice
 
-BATCH_MAX = 250  # grants in one proposal; applying them is one step of every node's event loop
+BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
 SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, and at least one
 # With this many ready runs there is enough for every worker, and longer turns save frames.
 BACKLOG_MIN = 1_000
@@ -51,6 +51,12 @@ class Batch:
     tickets: list[Ticket] = field(default_factory=list)
     reserved: dict[Scope, int] = field(default_factory=dict)
     size_bytes: int = 0  # of payloads and checkpoints
+
+    def count(self, runs: int, size_bytes: int) -> None:
+        """Counts added tickets against the session's room."""
+        self.size_bytes += size_bytes
+        self.session.granting += runs
+        self.session.granting_bytes += size_bytes
 
 
 class Placement:
@@ -88,18 +94,18 @@ class Placement:
     def place(self, runs: Iterable[Run], *, not_before_ms: int = 0) -> None:
         """Gives each waiting run a new ticket, unless its grant is in flight."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        tickets, blocker, push = self._tickets, self.capacity.blocker, self.ready.push
-        for run in runs:
+        tickets, blocker, ready = self._tickets, self.capacity.blocker, list[Ticket]()
+        for run, number in zip(runs, self._numbers, strict=False):
             name, job, origin = run.name, run.job, run.origin
-            if (old := tickets.get(name)) is not None:
-                if old.place is GRANTING:
+            if name in tickets:
+                if tickets[name].place is GRANTING:
                     continue
-                self._withdraw(old)
-            spec, payload = state.template_and_payload(job, run.version)
-            if origin.payload is not None:
-                payload = origin.payload
-            number, namespace = next(self._numbers), intern(job.partition("/")[0])
-            ticket = Ticket(origin.due_time_ms, number, name, job, namespace, spec, payload)
+                self._withdraw(tickets[name])
+            spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
+            namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
+            ticket = Ticket(
+                origin.due_time_ms, number, name, job, namespace, spec, payload, size_bytes, own
+            )
             tickets[name] = ticket
             if not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
@@ -108,10 +114,11 @@ class Placement:
             ):
                 # It is about to be cancelled, unless it comes to cover a later occurrence.
                 self._delay(ticket, now_ms + SLEEP_MS_MAX)
-            elif (scope := blocker(ticket, run)) is not None:
+            elif (scope := blocker(ticket)) is not None:
                 self._block(ticket, scope)
             else:
-                push(ticket)
+                ready.append(ticket)
+        self.ready.push(ready)
 
     def remove(self, names: Iterable[str]) -> None:
         """Forgets runs that no longer wait. One with a grant in flight stays until `settle`."""
@@ -209,13 +216,12 @@ class Placement:
                     heappop(heap)
                     yield
                     continue
-                run = self._replica.state.runs[ticket.run]
-                blocker = self.capacity.blocker(ticket, run)
-                if blocker == scope or (admitted and admitted >= self._room(ticket, run, scope)):
+                blocker = self.capacity.blocker(ticket)
+                if blocker == scope or (admitted and admitted >= self._room(ticket, scope)):
                     break
                 heappop(heap)
                 if blocker is None:
-                    self.ready.push(ticket)
+                    self.ready.push((ticket,))
                     admitted += 1
                 else:
                     self._block(ticket, blocker)
@@ -225,9 +231,9 @@ class Placement:
         if not heaps:
             self._blocked.pop(scope, None)
 
-    def _room(self, ticket: Ticket, run: Run, scope: Scope) -> int:
+    def _room(self, ticket: Ticket, scope: Scope) -> int:
         exclusive = scope[0] is JOB and ticket.spec.overlap is not Overlap.ALLOW
-        return 1 if exclusive else self.capacity.room_for(run, scope)
+        return 1 if exclusive else self.capacity.room_for(ticket, scope)
 
     def _reopen(self, scope: Scope) -> None:
         """Reopens no more ready queues than a scope has room for: the rest would be parked again.
@@ -281,49 +287,45 @@ class Placement:
         self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
     ) -> int:
         """Adds up to `most` of the first runs that an offer serves, and returns their number."""
-        ready, taken = self.ready, 0
+        ready, taken, size_bytes, resume = self.ready, 0, 0, False
+        turn_length, free_bytes = ready.turn_length(turn_runs), batch.session.free_bytes()
         ready.skips_left = SKIPS_MAX
-        while taken < most and batch.session.free_bytes() > 0:
-            if (found := ready.next_queue(offer)) is None:
+        while taken < most and size_bytes < free_bytes:
+            if (found := ready.next_queue(offer, resume=resume)) is None:
                 break
             queue, due_by_ms = found
-            allowed = min(most - taken, ready.allowance(queue, turn_runs))
-            if count := self._take(batch, queue, due_by_ms, allowed):
-                ready.charge(queue, count, turn_runs)
-                taken += count
+            room = ready.room(queue)
+            allowed = min(most - taken, room, max(1, turn_length - queue.turn.taken))
+            popped = ready.pop(queue, due_by_ms, allowed, free_bytes - size_bytes)
+            count, more_bytes = self._admit(batch, popped)
+            if count and room < UNLIMITED:
+                self._reserve(batch, queue, count)
+            ready.charge(queue, count, turn_length)
+            taken, size_bytes, resume = taken + count, size_bytes + more_bytes, count < room
             if time_slice.expired():
                 ready.skips_left = 0
                 break
+        batch.count(taken, size_bytes)
         return taken
 
-    def _take(self, batch: Batch, queue: ReadyQueue, due_by_ms: int, most: int) -> int:
-        runs, capacity, pop = self._replica.state.runs, self.capacity, self.ready.pop
-        count, size_bytes, free_bytes = 0, 0, batch.session.free_bytes()
-        while count < most and size_bytes < free_bytes and (ticket := pop(queue, due_by_ms)):
-            run = runs[ticket.run]
-            if (scope := capacity.blocker(ticket, run)) is not None:
+    def _admit(self, batch: Batch, tickets: list[Ticket]) -> tuple[int, int]:
+        """Adds the runs that nothing blocks to a batch. Returns their number and their bytes."""
+        capacity, count, size_bytes = self.capacity, 0, 0
+        for ticket in tickets:
+            if (scope := capacity.blocker(ticket)) is not None:
                 self._free(ticket.job, ticket.spec)  # it may have been admitted by its other scope
                 self._block(ticket, scope)
-                break
+                continue
             ticket.place = GRANTING
             capacity.reserve_run(ticket, batch.reserved)
             batch.tickets.append(ticket)
-            size_bytes += len(ticket.payload) + len(run.stage.checkpoint)
-            count += 1
-        if count:
-            scopes = queue.level.limited_queue, queue.turn.namespace
-            self._reserve(batch, scopes, count, size_bytes)
-        return count
+            count, size_bytes = count + 1, size_bytes + ticket.size_bytes
+        return count, size_bytes
 
-    def _reserve(
-        self, batch: Batch, scopes: Iterable[Scope | None], count: int, size_bytes: int
-    ) -> None:
-        for scope in scopes:
-            if scope is not None and self.capacity.has_limits(scope):
-                self.capacity.reserve(scope, count, batch.reserved)
-        batch.size_bytes += size_bytes
-        batch.session.granting += count
-        batch.session.granting_bytes += size_bytes
+    def _reserve(self, batch: Batch, queue: ReadyQueue, count: int) -> None:
+        self.capacity.reserve(queue.turn.namespace, count, batch.reserved)
+        if queue.level.limited_queue is not None:
+            self.capacity.reserve(queue.level.limited_queue, count, batch.reserved)
 
     def pick_ahead(
         self, sessions: Sessions, expected: Iterable[tuple[str, str, bytes | None]]
@@ -349,11 +351,13 @@ class Placement:
             if (session := self._idle_session(sessions, spec)) is not None:
                 batch = batches.setdefault(session, Batch(session))
                 payload = job.payload if own_payload is None else own_payload
-                ticket = Ticket(0, 0, run, name, namespace, spec, payload, GRANTING)
+                ticket = Ticket(0, 0, run, name, namespace, spec, payload, place=GRANTING)
                 self._tickets[run] = ticket
                 batch.tickets.append(ticket)
                 self.capacity.reserve_run(ticket, batch.reserved)
-                self._reserve(batch, scopes, 1, len(payload))
+                for scope in filter(self.capacity.has_limits, scopes):
+                    self.capacity.reserve(scope, 1, batch.reserved)
+                batch.count(1, len(payload))
                 sessions.end_turn(session)
             if time_slice.expired():
                 break

@@ -17,13 +17,15 @@ from __future__ import annotations
 import enum
 import itertools
 import sys
-from collections.abc import Callable, Iterator
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush, heapreplace
 
 import msgspec
 
 from tocsin_node.core.model import JobSpec, Scope, ScopeKind
+from tocsin_node.core.store.run_index import RunIndex
 
 AGING_MS = 60_000  # waiting that is worth one priority level
 SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it gives way
@@ -31,6 +33,7 @@ GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs a
 # The end of a turn outdates a heap key in each ready queue of the namespace. Turns are long enough
 # to spread that cost to this many corrections per run.
 CORRECTIONS_PER_RUN = 4
+SEQUENCE_MIN = 8  # tickets in a heap, from which those that arrive in order bypass it
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
@@ -58,6 +61,8 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     namespace: str
     spec: JobSpec  # its own payload may be missing
     payload: bytes
+    size_bytes: int = 0  # of the payload and the checkpoint
+    job_runs: RunIndex | None = None  # None for a run that is granted as it is created
     place: Place = NOWHERE
 
     def rank(self) -> int:
@@ -100,7 +105,8 @@ class _Level:
     turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)  # heap, without parked ones
 
 
-class _Turn(msgspec.Struct, gc=False):
+@dataclass(slots=True, eq=False)
+class _Turn:
     """The place of a namespace in the rotation of one priority, across all pools."""
 
     namespace: Scope
@@ -113,7 +119,18 @@ class _Turn(msgspec.Struct, gc=False):
 class ReadyQueue:
     level: _Level
     turn: _Turn
-    tickets: list[Ticket]
+    tickets: list[Ticket]  # a heap
+    # Most tickets arrive in order. Of these, only the first is also in the heap, which stays small.
+    sequence: deque[Ticket] | None = None
+
+    def pop(self) -> Ticket:
+        tickets, sequence = self.tickets, self.sequence
+        if sequence is not None and sequence[0] is tickets[0]:
+            sequence.popleft()
+            if sequence:
+                return heapreplace(tickets, sequence[0])
+            self.sequence = None
+        return heappop(tickets)
 
 
 class ReadyOrder:
@@ -146,10 +163,11 @@ class ReadyOrder:
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}  # by queue
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
         self._numbers = itertools.count(1)
-        self._due_counts: dict[int, int] = {}  # ready runs by due time
+        self._due_counts: Counter[int] = Counter()  # ready runs by due time
         self._count = 0
         self._garbage = 0  # withdrawn tickets that are still stored
         self._widest = 0  # most ready queues of one `_Turn` since the order was last empty
+        self._leading = 0, 0  # of the last search: the priority that won, and the runner-up's rank
 
     def __len__(self) -> int:
         return self._count
@@ -209,7 +227,7 @@ class ReadyOrder:
         while dissolved:
             for ticket in self._empty(dissolved.pop()):
                 if ticket.place is READY:
-                    self._insert(ticket)
+                    self._insert((ticket,))
                 else:
                     self._garbage -= 1
                 yield
@@ -225,56 +243,72 @@ class ReadyOrder:
                 queue.turn.queue_count -= 1
                 tickets, queue.tickets = queue.tickets, []
                 yield from tickets
+                yield from itertools.islice(queue.sequence or (), 1, None)
 
     # -- adding and removing runs ------------------------------------------------------------------
 
-    def push(self, ticket: Ticket) -> None:
-        ticket.place = READY
-        self._count += 1
-        counts = self._due_counts
-        counts[ticket.due_time_ms] = counts.get(ticket.due_time_ms, 0) + 1
-        self._insert(ticket)
+    def push(self, tickets: Sequence[Ticket]) -> None:
+        self._count += len(tickets)
+        self._due_counts.update([ticket.due_time_ms for ticket in tickets])
+        self._insert(tickets)
 
     def withdraw(self, ticket: Ticket) -> None:
         """Removes a ready ticket, which must not be pushed again."""
-        self._uncount(ticket)
+        ticket.place = NOWHERE
+        self._uncount(ticket.due_time_ms, 1)
         self._garbage += 1
         if self._garbage > self._count + GARBAGE_MIN:
             self.outdated = True
 
-    def pop(self, queue: ReadyQueue, due_by_ms: int) -> Ticket | None:
-        """Removes and returns the first ticket, if it is ready and due by the given time."""
-        tickets = queue.tickets
-        if not tickets or (first := tickets[0]).place is not READY or first.due_time_ms > due_by_ms:
-            return None
-        self._uncount(heappop(tickets))
-        return first
+    def pop(self, queue: ReadyQueue, due_by_ms: int, most: int, most_bytes: int) -> list[Ticket]:
+        """Removes the first tickets of a queue that `next_queue` returned, at least one.
 
-    def _uncount(self, ticket: Ticket) -> None:
-        ticket.place = NOWHERE
-        self._count -= 1
-        counts, due_time_ms = self._due_counts, ticket.due_time_ms
-        if left := counts[due_time_ms] - 1:
+        The caller gives them their new place. The last one may exceed `most_bytes`.
+        """
+        heap, taken = queue.tickets, []
+        due_time_ms, count = heap[0].due_time_ms, 0
+        while heap and most and most_bytes > 0 and (first := heap[0]).place is READY:
+            if first.due_time_ms != due_time_ms:
+                if first.due_time_ms > due_by_ms:
+                    break
+                self._uncount(due_time_ms, count)
+                due_time_ms, count = first.due_time_ms, 0
+            taken.append(queue.pop())
+            count, most, most_bytes = count + 1, most - 1, most_bytes - first.size_bytes
+        self._uncount(due_time_ms, count)
+        return taken
+
+    def _uncount(self, due_time_ms: int, count: int) -> None:
+        self._count -= count
+        counts = self._due_counts
+        if left := counts[due_time_ms] - count:
             counts[due_time_ms] = left
         else:
-            del counts[due_time_ms]
+            counts.pop(due_time_ms)
             if not counts:
                 self._widest = 0
 
-    def _insert(self, ticket: Ticket) -> None:
-        spec = ticket.spec
-        pool = self._pool_by_key.get((spec.queue, spec.handler)) or self.pool_of(spec)
-        level = pool.levels.get(spec.priority)
-        if level is None:
-            offers, limited_queue, _ = pool.signature
-            if not offers:
-                pool.unserved.append(ticket)
-                return
-            level = pool.levels[spec.priority] = _Level(spec.priority, limited_queue, list(offers))
-        queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
-        heappush(queue.tickets, ticket)
-        if queue.tickets[0] is ticket and level.turns and level.turns[0][1] is queue:
-            self._notify(level)
+    def _insert(self, tickets: Sequence[Ticket]) -> None:
+        for ticket in tickets:
+            ticket.place, spec = READY, ticket.spec
+            pool = self._pool_by_key.get((spec.queue, spec.handler)) or self.pool_of(spec)
+            level = pool.levels.get(spec.priority)
+            if level is None:
+                offers, limited, _ = pool.signature
+                if not offers:
+                    pool.unserved.append(ticket)
+                    continue
+                level = pool.levels[spec.priority] = _Level(spec.priority, limited, list(offers))
+            queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
+            if queue.sequence is None:
+                if len(queue.tickets) >= SEQUENCE_MIN:
+                    queue.sequence = deque((ticket,))
+            elif queue.sequence[-1] < ticket:
+                queue.sequence.append(ticket)
+                continue
+            heappush(queue.tickets, ticket)
+            if queue.tickets[0] is ticket and level.turns and level.turns[0][1] is queue:
+                self._notify(level)
 
     def _add_queue(self, level: _Level, namespace: str) -> ReadyQueue:
         turn = self._turns.get((level.priority, namespace))
@@ -282,7 +316,8 @@ class ReadyOrder:
             turn = _Turn((NAMESPACE, namespace), next(self._numbers))
             self._turns[level.priority, namespace] = turn
         turn.queue_count += 1
-        self._widest = max(self._widest, turn.queue_count)
+        if turn.queue_count > self._widest:  # noqa: PLR1730  # max() is slower
+            self._widest = turn.queue_count
         queue = level.queues[namespace] = ReadyQueue(level, turn, [])
         heappush(level.turns, (turn.number, queue))
         return queue
@@ -310,11 +345,47 @@ class ReadyOrder:
 
     # -- choosing ----------------------------------------------------------------------------------
 
-    def next_queue(self, offer: Offer) -> tuple[ReadyQueue, int] | None:
+    def next_queue(self, offer: Offer, *, resume: bool = False) -> tuple[ReadyQueue, int] | None:
         """Returns the ready queue whose turn it is, and the due time up to which it stays first.
 
-        The caller pops at most `allowance` tickets from it, and then calls `charge`.
+        The caller pops what the queue's `room` and the rest of its turn allow, then calls `charge`.
+
+        Args:
+            resume: nothing has happened since the last call but such a pop, which left some room.
+                The other priorities are then unchanged, and need no search.
         """
+        priority, rival_rank = self._leading
+        best = self._first_of_priority(offer, priority) if resume else None
+        if best is None or best.tickets[0].due_time_ms - priority * AGING_MS >= rival_rank:
+            best, rival_rank = self._first_of_offer(offer)
+        if best is None or self.skips_left <= 0:
+            return None
+        priority = best.level.priority
+        self._leading = priority, rival_rank
+        due_by_ms = rival_rank + priority * AGING_MS
+        for item in offer.heaps[priority][1:3]:
+            if item[0] == best.turn.number:  # the same namespace, in another pool
+                due_by_ms = min(due_by_ms, item[1])
+        return best, due_by_ms
+
+    def room(self, queue: ReadyQueue) -> int:
+        """How many runs the limits of a ready queue's namespace and queue admit."""
+        room, limited = self._room(queue.turn.namespace), queue.level.limited_queue
+        return room if limited is None else min(room, self._room(limited))
+
+    def turn_length(self, least: int) -> int:
+        """The number of runs in a namespace's turn."""
+        return max(least, self._widest // CORRECTIONS_PER_RUN)
+
+    def charge(self, queue: ReadyQueue, count: int, turn_length: int) -> None:
+        """Counts dispatched runs against their namespace's turn."""
+        turn = queue.turn
+        turn.taken += count
+        if turn.taken >= turn_length:
+            turn.number, turn.taken = next(self._numbers), 0
+
+    def _first_of_offer(self, offer: Offer) -> tuple[ReadyQueue | None, int]:
+        """The first ready queue over all priorities, and the rank of the runner-up."""
         while offer.notified:
             level, _ = offer.notified.popitem()
             level.watchers.append(offer)
@@ -328,31 +399,7 @@ class ReadyOrder:
                     best, best_rank, rival_rank = queue, rank, best_rank
                 elif rank < rival_rank:
                     rival_rank = rank
-        if best is None or self.skips_left <= 0:
-            return None
-        due_by_ms = rival_rank + best.level.priority * AGING_MS
-        for item in offer.heaps[best.level.priority][1:3]:
-            if item[0] == best.turn.number:  # the same namespace, in another pool
-                due_by_ms = min(due_by_ms, item[1])
-        return best, due_by_ms
-
-    def allowance(self, queue: ReadyQueue, turn_runs: int) -> int:
-        """How many runs may be taken from a ready queue before its turn ends or a limit is hit."""
-        level, turn = queue.level, queue.turn
-        room = self._room(turn.namespace)
-        if level.limited_queue is not None:
-            room = min(room, self._room(level.limited_queue))
-        return min(room, max(1, self._turn_length(turn_runs) - turn.taken))
-
-    def charge(self, queue: ReadyQueue, count: int, turn_runs: int) -> None:
-        """Counts dispatched runs against their namespace's turn of at least `turn_runs` runs."""
-        turn = queue.turn
-        turn.taken += count
-        if turn.taken >= self._turn_length(turn_runs):
-            turn.number, turn.taken = next(self._numbers), 0
-
-    def _turn_length(self, turn_runs: int) -> int:
-        return max(turn_runs, self._widest // CORRECTIONS_PER_RUN)
+        return best, rival_rank
 
     def _first_of_priority(self, offer: Offer, priority: int) -> ReadyQueue | None:
         heap = offer.heaps[priority]
@@ -389,7 +436,7 @@ class ReadyOrder:
             elif number != turn.number:
                 heapreplace(turns, (turn.number, queue))
             elif tickets[0].place is not READY:
-                heappop(tickets)
+                queue.pop()
                 self._garbage -= 1
             elif self._room(turn.namespace):
                 return queue

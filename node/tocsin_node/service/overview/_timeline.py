@@ -21,7 +21,7 @@ def entries(
 ) -> Iterator[GetTimelineResponse.Entry]:
     """Newest first. The ledger is read at the first step, so the caller may pause after that."""
     ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
-    specs = {each.version: state.template_and_payload(job.name, each.version)[0] for each in ranges}
+    specs = {each.version: state.definition(job.name, each.version) for each in ranges}
     for stored in reversed(ranges):
         if stored.outcome is not Outcome.RUN and stored.count > EXPANDED_MAX:
             yield GetTimelineResponse.Entry(range=_convert.occurrences(stored))

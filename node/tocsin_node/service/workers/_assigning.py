@@ -12,19 +12,13 @@ from tocsin_node.core.model import JobSpec, Origin, RunProgress
 from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.service import _convert
 
-# The optional columns of a group that come from a run's definition.
-_COLUMNS = {
-    "handlers": "handler",
-    "queues": "queue",
-    "max_attempts": "retry.max_attempts",
-    "attempt_timeout_indexes": "attempt_timeout_ms",
-}
 # Columns of times hold indexes into these lists of distinct values.
 _TIMES = {
     "attempt_timeout_indexes": "distinct_attempt_timeout",
     "due_time_indexes": "distinct_due_time",
 }
-_column_values = attrgetter(*_COLUMNS.values())
+# The fields of a definition for which a group has optional columns.
+_column_values = attrgetter("handler", "queue", "retry.max_attempts", "attempt_timeout_ms")
 
 
 def put_assignments(
@@ -57,10 +51,13 @@ def put_assignments(
         if any(payloads):
             wire.payloads.extend(payloads)
         if in_columns and len(group) > 1:
-            columns = dict(
-                zip(_COLUMNS, zip(*map(_column_values, specs), strict=True), strict=True)
-            )
-            columns["due_time_indexes"] = tuple([run.origin.due_time_ms for run in members])
+            columns: dict[str, list[Any]] = {
+                "handlers": [spec.handler for spec in specs],
+                "queues": [spec.queue for spec in specs],
+                "max_attempts": [spec.retry.max_attempts for spec in specs],
+                "attempt_timeout_indexes": [spec.attempt_timeout_ms for spec in specs],
+                "due_time_indexes": [run.origin.due_time_ms for run in members],
+            }
             for name, values in columns.items():
                 if values.count(values[0]) < len(values):
                     _put_column(wire, name, values)
@@ -90,10 +87,18 @@ def _put_items(
 def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assigned]]:
     """Groups the runs that agree in every field for which the worker reads no column."""
     groups: defaultdict[object, list[Assigned]] = defaultdict(list)
+    origin = stage = content_type = None
     for assigned in runs:
         run, spec, _ = assigned
-        own = None if in_columns else (_column_values(spec), run.origin.due_time_ms)
-        groups[own, spec.content_type, _said_of(run.origin, run.stage)].append(assigned)
+        if not in_columns:
+            own = _column_values(spec), run.origin.due_time_ms
+            group = groups[own, spec.content_type, _said_of(run.origin, run.stage)]
+        elif (
+            run.origin is not origin or run.stage is not stage or spec.content_type != content_type
+        ):
+            origin, stage, content_type = run.origin, run.stage, spec.content_type
+            group = groups[content_type, _said_of(origin, stage)]
+        group.append(assigned)
     return groups.values()
 
 

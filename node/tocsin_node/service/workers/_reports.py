@@ -16,7 +16,7 @@ from tocsin_node.admission import refuse_field
 from tocsin_node.core.batch import Successes
 from tocsin_node.core.command import Complete, Release
 from tocsin_node.core.model import AttemptOutcome
-from tocsin_node.core.result import Rejected, Result
+from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
 from tocsin_node.service.workers._checkpoints import outcome_of
 
@@ -107,7 +107,7 @@ def acknowledgements(
     said = [
         (place, result)
         for place, result in enumerate(results)
-        if not in_groups or isinstance(result, Rejected) or result.repeated
+        if not in_groups or not isinstance(result, Applied) or result.repeated
     ]
     for place, result in said:
         outcome, token = outcome_of(result)
