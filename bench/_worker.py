@@ -26,6 +26,7 @@ from bench import _scripted
 from bench._workload import NOTE, fails_first
 from tocsin import Context, Worker
 from tocsin._transport.channel import Pool, resolve
+from tocsin._transport.poller import serve_poller_eagerly
 from tocsin.v1 import worker_pb2
 
 Note = Callable[[str, int, datetime | float | None], None]
@@ -87,6 +88,7 @@ def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
 
 
 async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, note: Note) -> None:
+    serve_poller_eagerly(asyncio.get_running_loop())
     pool, sessions = Pool(resolve(config)), []
     connecting = asyncio.Semaphore(8)
     for number, queues in enumerate(plan.queues):

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from tocsin._transport import discovery
+from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node import gc_tuning
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
@@ -74,6 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
+    serve_poller_eagerly(loop)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
 

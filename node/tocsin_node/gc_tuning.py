@@ -16,11 +16,11 @@ import logging
 from collections.abc import Callable, Collection
 from typing import Any
 
-# Net, between two collections of the youngest, so that each takes a millisecond or so.
-YOUNG_ALLOCATIONS = 5_000
-# Between two of the middle ones. Each goes through all that has stayed since the last one, which is
-# nearly everything while jobs are edited: with 80 of them 80 ms at a time, with 16 up to 40.
-YOUNG_COLLECTIONS = 8
+# Net allocations between two collections of the youngest generation. It exceeds what the frames of
+# a thousand sessions hold at once, which would otherwise be scanned again and again.
+YOUNG_ALLOCATIONS = 25_000
+# Every second collection includes the middle generation: 50,000 objects, in up to 40 ms.
+YOUNG_COLLECTIONS = 0
 NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
 PUT_OFF_MAX = 23  # times that a leader puts one off

@@ -4,7 +4,7 @@
                       the leader, confirmed by a majority --> Welcome, then frames until either ends
 
 Owns the form and the pace of a session: it checks what a worker sends, answers a heartbeat only
-after a round that confirms leadership, writes reports into the log, sends something every half
+after a round that confirms leadership, writes reports into the log, sends something every
 second, takes a worker that was silent for five seconds for gone, and ends the session of one that
 does not read. Refuses to renew, grant or end anything itself.
 
@@ -56,7 +56,8 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-PULSE_S = 0.5  # something is sent at least this often
+PULSE_S = 0.5  # between two checks for a silent worker
+KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner
 QUIET_PULSES_MAX = 4  # pulses in a row without a frame, after which nothing is assigned
 SILENT_PULSES_MAX = 10  # the same, after which the worker is taken for gone
 SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with it
@@ -66,7 +67,7 @@ RETRY_S = 0.2  # before a report is proposed again whose outcome is open
 ACK_WAIT_S = 0.02  # an acknowledgement of reports may wait, to share a write with assignments
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
-REPORTS_ADVISED = 250  # of them; each frame is one operation of the log
+REPORTS_ADVISED = 500  # of them; each frame is one operation of the log
 BATCHES_IN_FLIGHT_MAX = 64  # Completions frames of one worker that are on their way into the log
 
 log = logging.getLogger(__name__)
@@ -105,7 +106,7 @@ class SessionStream:
         self._refusal: RequestError | None = None
         self._silent_pulses = 0
         self._reads = True  # else the frames of the worker wait for a report to be written
-        self._quiet = False  # nothing was sent since the last pulse
+        self._written_ms = 0  # when the last write began, in elapsed time
         self._heartbeats: deque[_Heard] = deque()
         self._heartbeat_came = asyncio.Event()
         self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
@@ -132,7 +133,8 @@ class SessionStream:
                 self._read(),
                 self._guarded(self._acknowledge(), "heartbeats"),
                 self._guarded(self._checkpoints.write(), "checkpoints"),
-                self._guarded(self._beat(), "keepalives"),
+                self._guarded(self._keep_alive(), "keepalives"),
+                self._guarded(self._beat(), "silence checks"),
             )
         ]
         try:
@@ -171,6 +173,7 @@ class SessionStream:
         while True:
             while self._outgoing:
                 frame, size_bytes = self._next_frame()
+                self._written_ms = self._service.replica.clock.elapsed_ms()
                 await self._context.write(frame)
                 self._backlog_bytes -= size_bytes
                 if size_bytes and self._session is not None:
@@ -211,11 +214,20 @@ class SessionStream:
             return
         self._outgoing.append((frame, size_bytes))
         self._backlog_bytes += size_bytes
-        self._quiet = False
         if not may_wait:
             self._wake.set()
         elif self._held_back is None:
-            self._held_back = asyncio.get_running_loop().call_later(ACK_WAIT_S, self._wake.set)
+            self._hold_back()
+
+    def _hold_back(self) -> None:
+        self._held_back = asyncio.get_running_loop().call_later(ACK_WAIT_S, self._end_hold)
+
+    def _end_hold(self) -> None:
+        """Frames wait on while a grant is in flight, at most until the next keepalive."""
+        if self._session is not None and self._session.granting and not self._ended:
+            self._hold_back()
+        else:
+            self._wake.set()
 
     def _end(self, refusal: RequestError | None = None) -> None:
         """Lets go of the session once what waits has been sent, or soon if nobody reads it."""
@@ -235,8 +247,17 @@ class SessionStream:
             self._was_cut = True
             self._handler.cancel()
 
+    async def _keep_alive(self) -> None:
+        """Sends an empty frame when nothing else has been written for a while."""
+        clock = self._service.replica.clock
+        while not self._ended:
+            left_ms = self._written_ms + KEEPALIVE_MS - clock.elapsed_ms()
+            if left_ms <= 0 and self._session is not None:
+                self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck()))
+            await asyncio.sleep((left_ms if left_ms > 0 else KEEPALIVE_MS) / 1_000)
+
     async def _beat(self) -> None:
-        """Sends something every pulse, and notices a silent worker.
+        """Notices a silent worker.
 
         Silence is counted in pulses, not on a clock: after this node was frozen, one pulse passes
         before the frames that came meanwhile are read, not all of them at once. While this side
@@ -249,12 +270,8 @@ class SessionStream:
             if self._silent_pulses >= SILENT_PULSES_MAX:
                 log.info("worker %s is not responding; closing its session", self._name())
                 self._end()
-            elif self._session is not None:
-                if self._silent_pulses >= QUIET_PULSES_MAX:
-                    self._session.quiet = True
-                if self._quiet:
-                    self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck()))
-                self._quiet = True
+            elif self._session is not None and self._silent_pulses >= QUIET_PULSES_MAX:
+                self._session.quiet = True
 
     def _hear(self) -> None:
         self._silent_pulses = 0
