@@ -36,7 +36,7 @@ BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 BACKLOG_MAX = 10_000  # due jobs that are read from the state at a time
 WALK_STEP = 500  # names looked at in one step, while jobs are left alone that stay due
-CROWDED_MS = 20  # longest sleep when more jobs are due within a second than are looked at
+CROWDED_MS = 20  # pause before a refill, for each `BACKLOG_MAX` jobs that cannot be planned
 NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
 REPLANS_MAX = 500  # such attempts per refill, so that they do not delay other jobs
@@ -73,7 +73,7 @@ class Ticker(LeaderLoop):
         self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
         self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
         self._zones_told = False  # that this node's tzdata is too old, in this term
-        self._look_ms = 0  # no job that may be planned is due before, while some are left alone
+        self._look_ms = 0  # as of the last refill, no further job is due before this instant
         self._full = False  # as many runs are waiting as may
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
@@ -141,8 +141,9 @@ class Ticker(LeaderLoop):
         state, in_flight = self._replica.state, self._in_flight
         self._release_retries()
         if not self._unplannable:
-            self._look_ms = now_ms = self._replica.clock.now_ms()
-            due = state.due.jobs(now_ms, BACKLOG_MAX + len(in_flight))
+            now_ms, most = self._replica.clock.now_ms(), BACKLOG_MAX + len(in_flight)
+            due = state.due.jobs(now_ms, most)
+            self._look_ms = state.due.quiet_until_ms if len(due) < most else now_ms
             self._backlog.extend([job for job in due if job.name not in in_flight])
             return
         await asyncio.sleep(len(self._unplannable) // BACKLOG_MAX * CROWDED_MS / 1_000)
@@ -307,19 +308,10 @@ class Ticker(LeaderLoop):
         second_ms = state.due.next_ms()
         if second_ms is None:
             return None
-        if self._unplannable:
-            return max(1, self._look_ms - now_ms)
-        if second_ms > now_ms:
+        if second_ms > now_ms and not self._unplannable:
             return min(second_ms - now_ms, SLEEP_MS_MAX)
-        # Jobs are kept by the second they are due in, and this one has begun. Those that are due
-        # already are on their way, and wake the loop when they are done.
-        found = state.due.jobs(now_ms + SECOND_MS, BACKLOG_MAX)
-        later_ms = [
-            job.due_time_ms - now_ms
-            for job in found
-            if job.due_time_ms is not None and job.due_time_ms > now_ms
-        ]
-        return min([*later_ms, SECOND_MS if len(found) < BACKLOG_MAX else CROWDED_MS])
+        # Jobs that were due at the last refill are in flight, and wake the loop when they are done.
+        return max(1, min(self._look_ms - now_ms, SECOND_MS))
 
 
 def _progress(job: Job) -> tuple[int, int, int | None, bool]:

@@ -17,6 +17,7 @@ from tocsin_node.core.model import SECOND_MS, Job
 STALE_MIN = 64  # names that have left, below which a bucket is not gone through
 HEAD_STEP = 64  # names at the head of a bucket that are looked at together, at most
 FOUND_STEP = 500  # names that are copied out of a bucket at a time
+SORTED_MAX = 20_000  # names in a bucket that is sorted in one step
 
 _due_time_ms_of = attrgetter("due_time_ms")
 
@@ -27,9 +28,22 @@ class Due:
     Args:
         jobs: the jobs themselves, by name; read to tell which names are still where they belong.
         on_names: told of each list of names when it is made; it may grow to a million.
+
+    Attributes:
+        quiet_until_ms: after a call of `jobs` that stayed below its limit, no further job comes due
+            before this instant, unless jobs change.
     """
 
-    __slots__ = ("_buckets", "_heads", "_jobs", "_on_names", "_seconds", "_stale")
+    __slots__ = (
+        "_buckets",
+        "_heads",
+        "_jobs",
+        "_on_names",
+        "_seconds",
+        "_sorted",
+        "_stale",
+        "quiet_until_ms",
+    )
 
     def __init__(
         self, jobs: dict[str, Job], on_names: Callable[[Collection[str]], None] = lambda names: None
@@ -42,6 +56,8 @@ class Due:
         self._seconds: list[
             int
         ] = []  # heap of the keys of _buckets, of some twice, and of gone ones
+        self._sorted: tuple[list[str], int] = [], 0  # a bucket in due order, and its length then
+        self.quiet_until_ms = 0
 
     def add(self, job: Job) -> None:
         """Notes when a job is due, if it is."""
@@ -126,6 +142,7 @@ class Due:
         """At most `limit` jobs that are due at an instant, those that are due longest first."""
         found: dict[str, Job] = {}
         looked_at: list[int] = []
+        self.quiet_until_ms = (now_ms // SECOND_MS + 1) * SECOND_MS
         while len(found) < limit and self._seconds and self._seconds[0] * SECOND_MS <= now_ms:
             second = heapq.heappop(self._seconds)
             if not self._has_any(second):
@@ -168,15 +185,34 @@ class Due:
     def _find(self, second: int, now_ms: int, limit: int, found: dict[str, Job]) -> None:
         bucket = self._buckets[second]
         names = bucket if isinstance(bucket, list) else [bucket]
-        first_ms, last_ms = second * SECOND_MS, min(second * SECOND_MS + SECOND_MS - 1, now_ms)
-        for at in range(self._heads.get(second, 0), len(names), FOUND_STEP):
+        # A job whose due time changes is appended, so the order holds while the length does.
+        is_sorted = self._sorted[0] is names and self._sorted[1] == len(names)
+        first_ms, end_ms = second * SECOND_MS, (second + 1) * SECOND_MS
+        head, later = self._heads.get(second, 0), 0
+        for at in range(head, len(names), FOUND_STEP):
             for job in map(self._jobs.get, names[at : at + FOUND_STEP]):
                 if job is None or (due_ms := job.due_time_ms) is None:
                     continue
-                if first_ms <= due_ms <= last_ms and not job.paused and not job.deleted:
-                    if len(found) >= limit:
+                if not first_ms <= due_ms < end_ms or job.paused or job.deleted:
+                    continue
+                if due_ms > now_ms:
+                    self.quiet_until_ms, later = min(self.quiet_until_ms, due_ms), later + 1
+                    if is_sorted:
                         return
+                elif len(found) < limit:
                     found[job.name] = job
+                else:
+                    return
+        if later > 1 and len(names) - head <= SORTED_MAX:
+            self._sort(second, names[head:])
+
+    def _sort(self, second: int, names: list[str]) -> None:
+        """Orders the current second, which jitter makes the leader search every millisecond."""
+        jobs = [job for job in map(self._jobs.get, names) if job and _due_in(job, second)]
+        names = list(dict.fromkeys([job.name for job in sorted(jobs, key=_due_time_ms_of)]))
+        self._drop(second)
+        self._keep(second, names)
+        self._sorted = names, len(names)
 
     def _has_any(self, second: int) -> bool:
         """Whether the second has a job, once the names at its head that have left are gone."""
