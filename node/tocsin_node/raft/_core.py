@@ -46,7 +46,6 @@ SUPPORTED_VERSION = "0.3.17"
 # Entry types are the library's; the first byte of an entry says which. It ignores ours,
 # such as configuration.MEMBERSHIP.
 REGULAR = b"\x00"
-NO_OP = b"\x01"
 
 # What one message may carry of the log. The library would send a larger entry in pickled chunks.
 APPEND_BYTES_MAX = 8 * 1024 * 1024

@@ -49,6 +49,7 @@ RESEND_S = 2.0
 # machine encode at once.
 WORK_S = 0.0005
 RESTS = 3
+RESTS_AWAITED = 1  # for a backup, or while the log piles up in memory
 REST_MAX_S = 0.2
 # While the rest of the node has much to do, it takes up to so many more rests of that length. The
 # log is whole without the snapshot, and most herds are over sooner than half a minute.
@@ -526,7 +527,7 @@ def _at_leisure(chunks: Iterator[bytes], may_rest: Callable[[], bool]) -> Iterat
         yield chunk
         worked_s = time.monotonic() - began
         if worked_s >= WORK_S:
-            time.sleep(min(REST_MAX_S, RESTS * worked_s))
+            time.sleep(min(REST_MAX_S, (RESTS if may_rest() else RESTS_AWAITED) * worked_s))
             while long_rests < LONG_RESTS_MAX and may_rest() and others.are_busy():
                 time.sleep(REST_MAX_S)
                 long_rests += 1
