@@ -1,4 +1,4 @@
-"""The leader bounds the runs that one log entry creates."""
+"""The leader bounds the runs that one log entry creates or removes."""
 
 import asyncio
 
@@ -7,9 +7,18 @@ import pytest
 from tests.support.leader import JOB, Node, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import Successes
-from tocsin_node.core.model import After, Misfire, Overlap
-from tocsin_node.core.rules import fanout
+from tocsin_node.core.model import (
+    After,
+    AttemptOutcome,
+    Condition,
+    Limits,
+    Misfire,
+    Overlap,
+    RetryPolicy,
+)
+from tocsin_node.core.rules import fanout, runs
 from tocsin_node.leader import ticker
+from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.raft.errors import OutcomeUnknown
 
 
@@ -60,3 +69,46 @@ async def test_jobs_that_catch_up_are_batched_by_their_occurrences():
         for _, commands, _ in node.engine.log
     ]
     assert max(work) == ticker.BATCH_MAX
+
+
+@virtual
+async def test_fires_that_cancel_runs_with_dependants_take_several_entries(monkeypatch):
+    monkeypatch.setattr(fanout, "PART_RUNS", 20)
+    node, names = Node(), [f"default/j{number}" for number in range(6)]
+    retry = RetryPolicy(initial_backoff_ms=3_600_000)
+    for name in names:
+        await node.create(name, every_s=10, overlap=Overlap.CANCEL_RUNNING, retry=retry)
+        for number in range(10):
+            await node.create(f"{name}-d{number}", after=(After(name, Condition.ANY),))
+        held = await node.propose(c.Grant(await node.trigger(name), "w", "i"))
+        await node.propose(c.Complete(held.name, held.last_token, AttemptOutcome.FAILED))
+    changed = []
+    node.replica.subscribe(lambda changes: changed.append(len(changes.runs)))
+    await asyncio.sleep(11)
+    async with node:
+        await until(lambda: len(node.state.waiting) == 66)
+    assert [count for count in changed if count] == [24, 24, 24]
+
+
+@pytest.mark.parametrize(("schema", "removed"), [(4, [25]), (5, [10, 10, 5])])
+def test_a_long_history_is_deleted_in_parts(monkeypatch, schema, removed):
+    monkeypatch.setattr(runs, "HISTORY_STEP", 10)
+
+    @virtual
+    async def play():
+        async with Node() as node:
+            node.state.schema, node.state.limits = schema, Limits(runs_per_job=100)
+            await node.create()
+            for _ in range(24):
+                await node.cancel(await node.trigger())
+            await node.trigger()
+            gone, cleaner = [], JobCleaner(node.replica)
+            cleaner.start(node.state.term)
+            node.replica.subscribe(lambda changes: gone.append(list(changes.left_runs).count(None)))
+            await node.propose(c.DeleteJob(node.request(), JOB, 0, cancel_active=True))
+            await until(lambda: JOB not in node.state.jobs)
+            assert [count for count in gone if count] == removed
+            assert not node.state.runs
+            await cleaner.stop()
+
+    play()

@@ -61,6 +61,10 @@ class Fires(Group, frozen=True, tag=1):
         """The mark that the leader saw for each job."""
         return [self.mark_time_ms] * len(self.names)
 
+    def commands(self) -> list[Fire]:
+        rows = zip(self.names, self.uids, self.versions, self.marks(), strict=True)
+        return [Fire(*seen, self.decisions, self.plan) for seen in rows]
+
 
 class MixedFires(Fires, frozen=True, tag=80):
     """Fires of jobs whose marks differ, as they do until each job's first occurrence."""
@@ -152,14 +156,9 @@ def single_commands(payload: bytes) -> list[AnyCommand]:
     """What an operation holds, one by one: for those who read the log."""
     found: list[AnyCommand] = []
     for one in unpack(payload):
-        if isinstance(one, Fires):
-            found += [
-                Fire(*seen, one.decisions, one.plan)
-                for seen in zip(one.names, one.uids, one.versions, one.marks(), strict=True)
-            ]
-        elif isinstance(one, Grants):
+        if isinstance(one, Grants):
             found += [Grant(run, one.worker_id, one.instance_id) for run in one.runs]
-        elif isinstance(one, Successes):
+        elif isinstance(one, Fires | Successes):
             found += one.commands()
         else:
             assert not isinstance(one, Commands), "unpack leaves no such group"

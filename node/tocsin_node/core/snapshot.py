@@ -430,7 +430,6 @@ def restore_chunks(
         section = decode_section(chunk)
         if section.name == "end":
             state.usage.sort()
-            state.quotas.configure(state.access.namespaces.values(), state.waiting)
             state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
             state.feed.start_after(state.index)
             state.loaded_templates.clear()

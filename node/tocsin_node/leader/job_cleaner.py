@@ -1,7 +1,8 @@
 """Cancels what a deleted job has left behind, on the leader alone.
 
 The entry that deletes a job cancels only so many runs; the others no longer start, and are ended
-here in slices. What is left to do follows from the state, so the next leader goes on with it.
+here in slices. A long history is then removed in slices too, by commands that name no runs. What is
+left to do follows from the state, so the next leader goes on with it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ class JobCleaner(LeaderLoop):
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
-        if self._loop is not None and changes.jobs and self._replica.state.tombstones:
+        state = changes.state
+        if self._loop is None or not state.tombstones:
+            return
+        if changes.jobs or any(run.rpartition("/")[0] in state.tombstones for run in changes.over):
             self._wake.set()
 
     async def _pass(self) -> None:
@@ -39,7 +43,9 @@ class JobCleaner(LeaderLoop):
         for name in list(state.tombstones):
             if name in state.tombstones:
                 job = state.jobs[name]
-                if names := await self._runs_to_cancel(name, time_slice):
+                if state.is_idle(job):
+                    found.append(CancelDeleted(name, job.uid, ()))
+                elif names := await self._runs_to_cancel(name, time_slice):
                     found.append(CancelDeleted(name, job.uid, names))
         if not found:
             await self._wake.wait(None)

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from tocsin_node.core.batch import Group, Successes, size
+from tocsin_node.core.batch import Fires, Group, Successes, size
 from tocsin_node.core.command import (
     CancelRuns,
     Command,
     Complete,
     Expire,
+    Fire,
     Lapse,
     Release,
     SweepRuns,
 )
-from tocsin_node.core.model import AttemptOutcome, namespace_of
+from tocsin_node.core.model import AttemptOutcome, Overlap, namespace_of
 from tocsin_node.core.store.state import State
 
 PART_RUNS = 1_000  # created by one part, unless a single command creates more
@@ -61,7 +62,7 @@ def cancellable(state: State, runs: Sequence[str]) -> tuple[str, ...]:
 
 def _singles(batch: Batch) -> Iterator[Command | Group]:
     for one in batch:
-        if isinstance(one, Successes):
+        if isinstance(one, Successes | Fires):
             yield from one.commands()
         else:
             yield one
@@ -76,7 +77,17 @@ def _created(state: State, one: Command | Group) -> int:
         return _followers(state, one.run, succeeded=succeeded)
     if isinstance(one, CancelRuns) or (isinstance(one, SweepRuns) and not one.retry):
         return sum(_dependants(state, run) for run in one.names)
+    if isinstance(one, Fire | Fires):
+        names = one.names if isinstance(one, Fires) else (one.name,)
+        return sum(_by_cancel_running(state, name) for name in names if name in state.dependants)
     return 0
+
+
+def _by_cancel_running(state: State, name: str) -> int:
+    job = state.jobs.get(name)
+    if job is None or job.template.overlap is not Overlap.CANCEL_RUNNING:
+        return 0
+    return len(state.active.get(name, ())) * len(state.dependants[name])
 
 
 def _dependants(state: State, run: str) -> int:

@@ -237,7 +237,7 @@ def cannot_delete(state: State, command: DeleteJob) -> Rejected | None:
 
 
 def _unfinished(state: State, job: Job) -> Iterator[str]:
-    names = state.runs_by_job.get(job.name, ())
+    names = runs.history_step(state, job.name)
     return (name for name in names if not checks.ended(state.runs[name]))
 
 
@@ -358,7 +358,6 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = replace(begins[0], trace=command.trace), begins[1]
     run = new_run(job, name, *begins)
     put_run(state, run)
-    state.quotas.admit(name)
     checks.remember(state, command.request, name)
     return Applied(run)
 
@@ -366,7 +365,7 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
-    if quota := state.quotas.reached(command.name):
+    if quota := state.reached_quota(command.name):
         return Rejected(
             Reason.QUOTA_EXCEEDED,
             f"namespace {namespace_of(command.name)} has reached its limit of {quota} pending runs",
@@ -387,6 +386,8 @@ def cancel_deleted(state: State, command: CancelDeleted) -> Result:
         run = state.runs.get(name)
         if run is not None and run.job == job.name and not checks.ended(run):
             runs.cancel(state, run, DELETED)
+    if not command.names:
+        runs.drop_if_gone(state, job.name)
     return Applied()
 
 

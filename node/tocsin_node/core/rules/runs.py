@@ -47,6 +47,7 @@ from tocsin_node.core.store.jobs import drop_job
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import (
     LEAVE,
+    drop_run,
     enter_done,
     enter_leased,
     leave_leased,
@@ -61,6 +62,7 @@ _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than it
 _ALLOW = Overlap.ALLOW
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
 CHECKPOINT_BYTES_MAX = 16 * 1024
+HISTORY_STEP = 2_000  # runs; the job cleaner proposes further steps
 DEADLINE = "deadline"  # why the ledger says SKIPPED of what started too late
 LAPSED = "start deadline passed"
 
@@ -338,7 +340,6 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         refusals.append(refused)
         if refused is None:
             _requeue(state, state.runs[name], command.current_definition)
-            state.quotas.admit(name)
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
 
@@ -378,9 +379,8 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif len(state.waiting) < state.limits.pending_runs and not state.quotas.reached(name):
+        elif len(state.waiting) < state.limits.pending_runs and not state.reached_quota(name):
             _requeue(state, run, command.current_definition)
-            state.quotas.admit(name)
         else:
             continue
         changed_count += 1
@@ -420,7 +420,7 @@ def cannot_retry(state: State, name: str) -> Reason | None:
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
-    if len(state.waiting) >= state.limits.pending_runs or state.quotas.reached(name):
+    if len(state.waiting) >= state.limits.pending_runs or state.reached_quota(name):
         return Reason.QUOTA_EXCEEDED
     return None
 
@@ -510,10 +510,19 @@ def retain_all(state: State) -> None:
             retire_run(state, name)
 
 
+def history_step(state: State, job: str) -> list[str]:
+    """The oldest runs of a deleted job, as many as one command may handle; all before schema 5."""
+    most = HISTORY_STEP if state.schema >= 5 else None
+    return list(itertools.islice(state.runs_by_job.get(job, ()), most))
+
+
 def drop_if_gone(state: State, name: str) -> None:
-    """A tombstone goes when the last lease of its job has ended."""
+    """Removes a tombstone whose runs have all ended, or one step of its history if that is long."""
     job = state.jobs.get(name)
     if job is None or not job.deleted:
         return
     if state.is_idle(job):
-        drop_job(state, name)
+        for run in history_step(state, name):
+            drop_run(state, run)
+        if not state.runs_by_job.get(name, ()):
+            drop_job(state, name)

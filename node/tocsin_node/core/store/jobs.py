@@ -10,7 +10,6 @@ from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
-from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
 _K = TypeVar("_K", bound=Hashable)
@@ -66,9 +65,7 @@ def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
 
 
 def drop_job(state: State, name: str) -> None:
-    """Removes a job with its runs and its ledger."""
-    for run in list(state.runs_by_job.get(name, ())):
-        drop_run(state, run)
+    """Removes a job that has no runs, with its ledger."""
     job = state.jobs.pop(name)
     state.alerts.clear(name)
     state.tombstones.pop(name, None)

@@ -18,17 +18,22 @@ def index_key(state: State, job: Job) -> None:
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, +1)
-    for name in state.active.get(job.name, ()):
-        if name in state.leases:
-            index_stray(state, state.runs[name])
+    for name in _leased_runs(state, job):
+        index_stray(state, state.runs[name])
 
 
 def unindex_key(state: State, job: Job) -> None:
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, -1)
-    for name in state.active.get(job.name, ()):
+    for name in _leased_runs(state, job):
         unindex_stray(state, name)
+
+
+def _leased_runs(state: State, job: Job) -> list[str]:
+    """In no fixed order. Searches the smaller table, since any number of runs may await a retry."""
+    fewer, more = sorted((state.active.get(job.name, ()), state.leases.keys()), key=len)
+    return [name for name in fewer if name in more]
 
 
 def index_stray(state: State, run: Run) -> None:

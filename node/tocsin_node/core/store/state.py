@@ -34,6 +34,7 @@ from tocsin_node.core.model import (
     Term,
     TimeBase,
     ZoneRules,
+    namespace_of,
 )
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
@@ -44,7 +45,6 @@ from tocsin_node.core.store.fences import Fences
 from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
-from tocsin_node.core.store.quotas import PendingQuotas
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
 from tocsin_node.core.store.usage import Usage
@@ -144,7 +144,6 @@ class State:
         "namespace_leases",
         "pending",
         "queue_leases",
-        "quotas",
         "requests",
         "restored",
         "run_drops_left",
@@ -230,7 +229,6 @@ class State:
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
-        self.quotas = PendingQuotas()
         kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
         self.counters = {kind: LeaseCounters(kind, self.gates) for kind in kinds}
         self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
@@ -283,6 +281,13 @@ class State:
         counter = (self.run_indexes if kind is ScopeKind.JOB else self.counters[kind]).get(name)
         return 0 if counter is None else counter.held
 
+    def reached_quota(self, name: str) -> int:
+        """The pending-run quota of a job's or run's namespace if it is used up, otherwise 0."""
+        policy = self.access.namespaces.get(namespace_of(name))
+        if policy is None or (counter := self.namespace_leases.get(policy.name)) is None:
+            return 0
+        return policy.max_pending_runs if counter.waiting >= policy.max_pending_runs else 0
+
     def calendars_of(self, spec: JobSpec) -> tuple[CalendarSpec, ...]:
         """The calendars that a stored definition was planned under, as they were then."""
         return tuple(
@@ -330,9 +335,6 @@ class State:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:
             self.feed.append(self.index, self.changed_runs)
-            self.quotas.update(self.changed_runs)
-        if self.changed_gates:
-            self.quotas.configure(self.access.namespaces.values(), self.waiting)
 
     def index_of(self, job: Job) -> RunIndex:
         """A job's run index. It is created on first use and lasts until the job is removed."""
