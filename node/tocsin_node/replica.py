@@ -75,8 +75,8 @@ class Changes:
             return list(self.jobs)
         if not self.state.has_edits:
             return []
-        job_of, index = self.state.jobs.get, self.index
-        return [name for name in self.jobs if (job := job_of(name)) is None or job.version == index]
+        changed, index = self.state.changed_jobs, self.index
+        return [name for name, job in changed.items() if job is None or job.version == index]
 
     @property
     def left_runs(self) -> Iterable[Run | None]:

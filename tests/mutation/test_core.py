@@ -352,7 +352,7 @@ MUTATIONS = (
     Mutation(
         "a job that has used up its runs goes on",
         occurrences._decide,
-        "0 < spec.max_runs <= run_count",
+        "spec.max_runs <= run_count",
         "False",
     ),
     # -- limits

@@ -31,16 +31,22 @@ Applicable = tuple[tuple[LeaseCounter | RunIndex, int], ...]
 
 
 def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
-    """The scopes that may keep a run from being granted. Most runs have none."""
+    """The scopes that may keep a run from being granted, or that its grant is charged to.
+
+    Most runs have none: a queue or namespace with room for two more runs and no rate is left out.
+    """
     spec = run.template
     found: Applicable = ()
     exclusive = state.alone_index == state.index  # possibly under a limit that is gone by now
     if state.gates or exclusive:
         for counter in state.queue_leases[spec.queue], own.namespace:
-            if counter.gate is not None:
-                found += ((counter, counter.gate.max_held),)
-            elif exclusive:
-                found += ((counter, 0),)
+            if (gate := counter.gate) is None:
+                if exclusive:
+                    found += ((counter, 0),)
+            elif (
+                exclusive or gate.paused or gate.rate_runs or 0 < gate.max_held <= counter.held + 1
+            ):
+                found += ((counter, gate.max_held),)
     if own.max_held or exclusive:
         found += ((own, own.max_held),)
     if spec.concurrency_key:

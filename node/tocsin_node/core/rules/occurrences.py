@@ -50,6 +50,7 @@ class _Prepared(msgspec.Struct, gc=False):
     decision: Decision  # the rest
     suffix: str = ""  # of run names
     begins: tuple[Origin, RunProgress] | None = None  # None without an occurrence
+    behind: bool = False  # the occurrence also covers earlier times
     ledgers: LedgerCache = msgspec.field(default_factory=dict)
 
 
@@ -141,7 +142,11 @@ def _prepare(state: State, decision: Decision) -> _Prepared:
     time_ms = decision.occurrence_ms
     if time_ms is None:
         return _Prepared(passed, decision)
-    return _Prepared(passed, decision, f"/{utc_name(time_ms)}", beginning(state, decision, time_ms))
+    begins, behind = (
+        beginning(state, decision, time_ms),
+        decision.behind_count or decision.stretches,
+    )
+    return _Prepared(passed, decision, f"/{utc_name(time_ms)}", begins, bool(behind))
 
 
 def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
@@ -160,8 +165,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     occurrence_ms = decision.occurrence_ms
     if occurrence_ms is None or prepared.begins is None:
         return 0
-    behind = decision.behind_count or decision.stretches
-    if 0 < spec.max_runs <= run_count:
+    if spec.max_runs and spec.max_runs <= run_count:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=USED_UP)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=USED_UP)
         return 0
@@ -186,7 +190,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         origin, stage = prepared.begins
         name = job.name + prepared.suffix
         run = Run(name, job.name, job.uid, job.version, origin, stage, spec)
-        if behind:
+        if prepared.behind:
             _record_behind(state, job, decision, Outcome.COALESCED, run=run.name)
         # A run that its start deadline may still end is named, so that its range stays apart and
         # can become SKIPPED. When it has started or is cancelled, it gives the name up.
@@ -198,7 +202,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
             state.changed_runs[name] = run
             own.runs = added(own.runs, name) if own.runs else (name,)
             enter_pending(state, own, run)
-    return _covered_count(decision) if behind else 1
+    return _covered_count(decision) if prepared.behind else 1
 
 
 def _starts_too_late(state: State, job: Job, decision: Decision) -> bool:

@@ -53,17 +53,19 @@ def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: Ledge
     Args:
         cache: valid for one nominal time within one entry.
     """
-    key = job.version, own.ledger or job.anchor_time_ms
-    if (after := cache.get(key)) is not None:
-        own.ledger = after
-        return
-    record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
-    before, after = key[1], state.ledger[job.name]
-    # If the floor moved, versions of this job were released, which a cache hit would skip.
-    floor_ms = before if isinstance(before, int) else before.floor_ms
-    if after is not before and after.floor_ms == floor_ms and not after.older:
-        after.epoch = SHARED
-        cache[key] = after
+    before = own.ledger
+    key = job.version, before or job.anchor_time_ms
+    after = cache.get(key)
+    if after is None:
+        what = _RUN, "", "", job.version
+        if before is not None and not before.stays_one_range(what):
+            record_range(state, job, time_ms, time_ms, 1, outcome=_RUN)
+            return
+        after = cache[key] = (
+            before.copy(SHARED) if before else Ledger(job.anchor_time_ms, (), SHARED)
+        )
+        after.add(time_ms, time_ms, 1, state.index, what)
+    own.ledger = after
 
 
 def rewrite_ranges(

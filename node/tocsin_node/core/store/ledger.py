@@ -62,6 +62,12 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         self.index = newest.index
         self.outcome, self.run, self.reason, self.version = _what(newest)
 
+    def stays_one_range(self, what: What) -> bool:
+        """Whether it has a single range after `add`, so that nothing can be forgotten."""
+        if self.older:
+            return False
+        return not self.count or (self.outcome, self.run, self.reason, self.version) == what
+
     def add(self, from_ms: int, to_ms: int, count: int, index: int, what: What) -> None:
         """Adds a range behind all others; it becomes one with the newest if that is alike."""
         if self.count and (self.outcome, self.run, self.reason, self.version) == what:

@@ -169,7 +169,7 @@ class Placement:
             self._recheck((key_scope(namespace_of(job), spec),))
 
     def _recheck(self, scopes: Iterable[Scope]) -> None:
-        for scope in scopes:
+        for scope in scopes if self._blocked or self.ready.closed else ():
             if scope in self._blocked:
                 self._freed[scope] = None
             elif scope in self.ready.closed:

@@ -113,10 +113,10 @@ class _Turn:
     number: int
     taken: int = 0  # runs dispatched in the current turn
     queue_count: int = 0
+    room: int = 0  # of the namespace, when a search last found one of its queues
 
 
-@dataclass(slots=True, eq=False)
-class ReadyQueue:
+class ReadyQueue(msgspec.Struct, eq=False):
     level: _Level
     turn: _Turn
     tickets: list[Ticket]  # a heap
@@ -369,8 +369,8 @@ class ReadyOrder:
         return best, due_by_ms
 
     def room(self, queue: ReadyQueue) -> int:
-        """How many runs the limits of a ready queue's namespace and queue admit."""
-        room, limited = self._room(queue.turn.namespace), queue.level.limited_queue
+        """How many runs the limits admit of the ready queue that `next_queue` just returned."""
+        room, limited = queue.turn.room, queue.level.limited_queue
         return room if limited is None else min(room, self._room(limited))
 
     def turn_length(self, least: int) -> int:
@@ -438,7 +438,8 @@ class ReadyOrder:
             elif tickets[0].place is not READY:
                 queue.pop()
                 self._garbage -= 1
-            elif self._room(turn.namespace):
+            elif room := self._room(turn.namespace):
+                turn.room = room
                 return queue
             else:
                 heappop(turns)
