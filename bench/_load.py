@@ -119,8 +119,8 @@ class Probe:
             await asyncio.sleep(PROBE_EVERY_S)
 
     @contextlib.asynccontextmanager
-    async def running(self) -> Any:
-        task = asyncio.create_task(self.run())
+    async def running(self, readers: int = 1) -> Any:
+        task = asyncio.gather(*(self.run() for _ in range(readers)), return_exceptions=True)
         try:
             yield self
         finally:

@@ -46,6 +46,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     add("--workers", type=int, help="worker processes (default: 2, or 30 with fleet)")
     add("--slots", type=int, help="in total (default: 4000; 400 with sync; 240 with fleet)")
     add("--sessions", type=int, default=0, help="use this many scripted sessions as the workers")
+    add("--readers", type=int, default=1, help="concurrent callers that read a job")
     add("--jitter", type=int, default=0, help="spread the jobs over this many seconds")
     add("--firings", type=int, default=1, help="measure the last of these, with history full")
     add("--kill-leader", action="store_true", help="kill -9 it after a third of the runs")
@@ -98,7 +99,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             raise _late("the previous firing had not finished")
         leader, _ = await cluster.leader(client)
         cpu_before = cluster.cpu_s()
-        async with _load.Probe(client, next(workload.jobs(1, [due_s])).name).running() as probe:
+        probe = _load.Probe(client, next(workload.jobs(1, [due_s])).name)
+        async with probe.running(options.readers):
             if options.kill_leader:
                 await cluster.kill_after(leader, runs - options.jobs * 2 // 3)
             ended_s = await cluster.until_drained(client, runs, patience_s)

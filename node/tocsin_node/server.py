@@ -132,6 +132,7 @@ class Server:
         api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
         self.register(api)
         await self.group.engine.start(listen=self.node.listen_address("raft"))
+        self.interceptor.on_call = self.group.engine.note_call
         try:
             if self.metrics is not None:
                 self._start_metrics(self.metrics, certificates)

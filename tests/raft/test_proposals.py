@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from tocsin_node.raft._proposals import (
+    CALL_GAP_S,
+    CALL_PAUSE_S,
     HERD_BYTES,
     HERD_HOLD_S,
     HOLD_S,
@@ -133,6 +135,28 @@ async def test_after_an_entry_of_a_herd_others_have_some_turns_of_the_loop() -> 
             assert not any(one.future.done() for one in made)
             await asyncio.sleep(0)
         assert all(one.future.done() for one in made)
+
+
+@pytest.mark.parametrize(
+    ("command", "calls", "pause_s"),
+    [(SMALL, 4, 0), (LARGE, 0, 0), (LARGE, 4, 4 * CALL_GAP_S), (LARGE, 999, CALL_PAUSE_S)],
+    ids=["no herd", "no calls", "a few calls", "endless calls"],
+)
+async def test_a_herd_pauses_for_a_bounded_time_while_calls_arrive(command, calls, pause_s):
+    queue, timers = Queue(), []
+    queue.clock.call_at = lambda when, callback: timers.append((when, callback)) or "a timer"
+    made = [queue.proposals.submit([command], len(command), term=1, reserved=True) for _ in "abc"]
+    began, queue.proposals.call_arrived = queue.clock.now, calls > 0
+    queue.apply()
+    while timers:
+        assert queue.proposals.is_held()
+        assert not made[0].future.done()
+        calls -= 1
+        queue.proposals.call_arrived = calls > 0
+        queue.clock.now, callback = timers.pop()
+        callback()
+    assert queue.clock.now - began == pytest.approx(pause_s)
+    assert await asyncio.gather(*(one.future for one in made)) == [[None]] * 3
 
 
 async def test_what_was_applied_in_time_is_no_failure() -> None:

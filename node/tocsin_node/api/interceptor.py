@@ -46,6 +46,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of the Tocsin services. The health service passes through unchanged."""
 
     def __init__(self, router: Router, guard: Guard, relay: Relay | None = None) -> None:
+        self.on_call: Callable[[], None] = lambda: None
         self._relay = relay
         self._guard = guard
         self._router = router
@@ -58,6 +59,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         ],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> grpc.RpcMethodHandler[Any, Any] | None:
+        self.on_call()
         path = handler_call_details.method
         if not path.startswith(PATH_PREFIX):
             return await continuation(handler_call_details)

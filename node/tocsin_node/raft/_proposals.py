@@ -27,6 +27,11 @@ HERD_BYTES = 12 * 1024
 # After such an entry so many turns of the loop pass before those who wait for it go on. They have
 # much to do then, and a request that came while it was applied needs as many turns to be read.
 LIGHT_TURNS = 5
+# gRPC accepts one call in about six turns, so calls queue up while turns are long. A herd therefore
+# pauses after an entry for as long as calls arrive at most this far apart,
+CALL_GAP_S = 0.003
+# up to about the time that an entry's work takes.
+CALL_PAUSE_S = 0.030
 
 
 class Proposal(msgspec.Struct, eq=False):
@@ -103,6 +108,8 @@ class Proposals:
         self._pending_ops = 0
         self._pending_bytes = 0
         self._settled: deque[Proposal] = deque()  # and not answered yet
+        self._pause_timer: asyncio.TimerHandle | None = None
+        self.call_arrived = False  # on the API, since this was last checked
 
     def submit(
         self, commands: Sequence[bytes], size: int, *, term: int, reserved: bool
@@ -161,6 +168,8 @@ class Proposals:
         self._queued_bytes += unit.size_bytes
 
     def is_held(self) -> bool:
+        if self._pause_timer is not None:
+            return True
         if (
             self._loop.time() >= self._hold_until
             or (self.queued_ops >= self._last_batch_ops and not self._is_herd)
@@ -223,9 +232,23 @@ class Proposals:
             self._hold_timer = None
         self._last_batch_ops = batch.ops
         self._is_herd = batch.is_of_herd()
-        self._answer(LIGHT_TURNS if self._is_herd else 0)
+        if self._is_herd and self.call_arrived:
+            self._pause(self._loop.time() + CALL_PAUSE_S)
+        else:
+            self._answer(LIGHT_TURNS if self._is_herd else 0)
         hold_s = HERD_HOLD_S if self._is_herd else HOLD_S
         self._hold_until = self._loop.time() + hold_s if batch.ops > 1 else 0.0
+
+    def _pause(self, until: float) -> None:
+        """Holds back the answers and the next batch while calls keep arriving."""
+        now = self._loop.time()
+        if self.call_arrived and now < until:
+            self.call_arrived = False
+            self._pause_timer = self._loop.call_at(now + CALL_GAP_S, lambda: self._pause(until))
+        else:
+            self._pause_timer = None
+            self._answer(LIGHT_TURNS)
+            self._kick()
 
     def _answer(self, turns: int) -> None:
         """Answers all proposals that were applied, after so many turns of the loop."""
@@ -258,8 +281,9 @@ class Proposals:
 
     def close(self) -> None:
         self._answer(0)
-        if self._hold_timer is not None:
-            self._hold_timer.cancel()
+        for timer in (self._hold_timer, self._pause_timer):
+            if timer is not None:
+                timer.cancel()
 
 
 def _set_exception(future: asyncio.Future[list[object]], error: RaftError) -> None:

@@ -700,6 +700,10 @@ class Engine:
             raise AssertionError("the log was compacted, but snapshots are disabled")
         self._snapshots.send(node)
 
+    def note_call(self) -> None:
+        """Tells a started engine that the API accepted a call, so a herd makes room for more."""
+        self._proposals.call_arrived = True
+
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
         """Replaces the certificates of a running engine. Established links stay open."""
         if self._transport is not None:
