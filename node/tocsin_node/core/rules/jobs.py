@@ -97,11 +97,13 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
     if old is not None and not old.deleted:
         return Rejected(Reason.JOB_EXISTS, f"job {command.name} exists", {"job": command.name})
     if old is not None:
-        return Rejected(
-            Reason.JOB_HAS_ACTIVE_RUNS,
-            f"job {command.name} was deleted, but a worker still holds one of its runs; retry "
-            "after the run stops or its lease expires",
+        why = (
+            "its history is still being removed; retry in a few seconds"
+            if state.is_idle(state.jobs[command.name])
+            else "a worker still holds one of its runs; retry after the run stops or its lease "
+            "expires"
         )
+        return Rejected(Reason.JOB_HAS_ACTIVE_RUNS, f"job {command.name} was deleted, but {why}")
     if len(state.jobs) >= state.limits.jobs:
         return Rejected(
             Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {state.limits.jobs} jobs"

@@ -70,12 +70,12 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
 
 def excluded_by(state: State, run: Run) -> str | None:
     """An active run of the job that this one waits for, if either does not allow overlap."""
-    for name in state.run_indexes[run.job].active:
+    active, overlaps = state.run_indexes[run.job].active, may_overlap(state, run)
+    if overlaps and len(active) > 1:
+        return None  # an active run that allows no overlap is always the only one
+    for name in active:
         if name != run.name:
-            # An active run that allows no overlap is the only active one, so the first decides.
-            return (
-                None if may_overlap(state, run) and may_overlap(state, state.runs[name]) else name
-            )
+            return None if overlaps and may_overlap(state, state.runs[name]) else name
     return None
 
 
