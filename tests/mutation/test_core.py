@@ -547,6 +547,8 @@ MUTATIONS = (
                 "own.ledger.epoch != state.captures",
                 "False",
             ),
+            ("listeners miss a grant", runs.grant_all, "changed_runs[run.name] = ", ""),
+            ("listeners miss a success", runs.succeed_all, "changed_runs[run.name] = ", ""),
             (
                 "listeners miss a change",
                 run_store.put_run,
