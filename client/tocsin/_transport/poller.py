@@ -30,7 +30,7 @@ def serve_poller_eagerly(loop: asyncio.AbstractEventLoop) -> None:
         else:
             add_reader(source, callback, *arguments)
 
-    setattr(loop, "add_reader", add)  # noqa: B010
+    setattr(loop, "add_reader", add)  # noqa: B010 - the loop exists, so no subclass can do this
 
 
 def _read_all(source: socket.socket, read_one: Callable[..., object], *arguments: object) -> None:

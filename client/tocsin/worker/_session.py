@@ -17,7 +17,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import compress, repeat
+from itertools import compress
 from typing import Protocol
 
 from tocsin import _convert
@@ -420,7 +420,7 @@ class Session:
         """Takes newly assigned runs, skipping repeats and runs that a column has no value for."""
         token, timeouts = terms.token, terms.timeouts
         count = min(len(runs), len(payloads), len(timeouts), len(terms.handlers))
-        indexes = dict(zip(zip(runs, repeat(token)), range(count), strict=False))
+        indexes = {(runs[index], token): index for index in range(count)}
         for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
             for key in known & indexes.keys():
                 del indexes[key]

@@ -59,11 +59,7 @@ def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
     """The first limit that keeps a run from being granted now; None: none does."""
     for counter, most in scopes:
         gate = counter.gate
-        if (
-            gate
-            and (gate.paused or gate.rate_runs)
-            and (refusal := _shut(gate, run, now_ms=now_ms))
-        ):
+        if gate is not None and (refusal := _shut(gate, run, now_ms=now_ms)) is not None:
             return refusal
         if most and counter.held >= most:
             scope = counter.scope

@@ -142,11 +142,9 @@ def _prepare(state: State, decision: Decision) -> _Prepared:
     time_ms = decision.occurrence_ms
     if time_ms is None:
         return _Prepared(passed, decision)
-    begins, behind = (
-        beginning(state, decision, time_ms),
-        decision.behind_count or decision.stretches,
-    )
-    return _Prepared(passed, decision, f"/{utc_name(time_ms)}", begins, bool(behind))
+    begins = beginning(state, decision, time_ms)
+    behind = bool(decision.behind_count or decision.stretches)
+    return _Prepared(passed, decision, f"/{utc_name(time_ms)}", begins, behind)
 
 
 def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:

@@ -181,10 +181,8 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
                     before, now_ms=state.time_ms, index=state.index, details=details
                 )
                 known = shared[id(before)] = after, before
-            (after, previous), has_bytes = (
-                known,
-                bool(details or before.attempts or before.checkpoint),
-            )
+            after, previous = known
+            has_bytes = bool(details or before.attempts or before.checkpoint)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
         if has_bytes:
             state.usage.change_run(run, ended)

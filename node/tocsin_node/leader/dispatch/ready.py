@@ -316,8 +316,7 @@ class ReadyOrder:
             turn = _Turn((NAMESPACE, namespace), next(self._numbers))
             self._turns[level.priority, namespace] = turn
         turn.queue_count += 1
-        if turn.queue_count > self._widest:  # noqa: PLR1730  # max() is slower
-            self._widest = turn.queue_count
+        self._widest = max(self._widest, turn.queue_count)
         queue = level.queues[namespace] = ReadyQueue(level, turn, [])
         heappush(level.turns, (turn.number, queue))
         return queue
