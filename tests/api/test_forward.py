@@ -212,7 +212,8 @@ async def test_the_remaining_time_travels_with_a_forwarded_call() -> None:
         return job_pb2.GetJobResponse()
 
     async with serving(answer) as leader, edge(Stood(), leader) as stubs:
-        await stubs.jobs.GetJob(job_pb2.GetJobRequest(name="a"), timeout=1_000)
+        # gRPC rounds up to three digits: this is sent as 1,000 s, and 1,000 at times as 1,010.
+        await stubs.jobs.GetJob(job_pb2.GetJobRequest(name="a"), timeout=999.5)
         await stubs.jobs.GetJob(job_pb2.GetJobRequest(name="a"))
     given, default = left
     assert 900 < given <= 1_000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator
 from itertools import chain
 from typing import Any
@@ -221,7 +222,17 @@ async def test_an_id_that_was_sent_before_says_when_that_was(kit: Any) -> None:
     assert script.calls == ["first", "a"]
 
 
-async def test_time_that_runs_out_on_the_stream_is_told_with_what_it_met(kit: Any) -> None:
+async def test_time_that_runs_out_on_the_stream_is_told_with_what_it_met(
+    kit: Any, monkeypatch
+) -> None:
+    class TwoTries(retry.Retry):
+        """Time runs out during a pause. The next test covers a try that is still in flight."""
+
+        def next(self, failure):
+            again = super().next(failure)
+            return dataclasses.replace(again, pause=0 if len(self.failures) < 2 else 0.6)
+
+    monkeypatch.setattr("tocsin.client._trigger_stream.Retry", TwoTries)
     node = await kit.node()
     script = Script(node)
 
