@@ -73,6 +73,13 @@ class Checker:
                 f" {previous}; elsewhere it is another, or follows term {known[1]}"
             )
 
+    def log_of(self, journal: Journal) -> Log:
+        return [self._with_payload(*entry) for entry in journal._entries]
+
+    def _with_payload(self, stored, index, term):
+        """An evicted entry counts as what was added; `added` checks what is read back and sent."""
+        return stored if isinstance(stored, bytes) else self._entries[index, term][0], index, term
+
     def removed(self, node_id: str, entries: Sequence[LogEntry], *, in_term: int) -> None:
         for command, index, term in entries:
             if in_term < self._committed_in.get(index, 0):
@@ -81,7 +88,7 @@ class Checker:
                 self.violation(f"{node_id} removes entry {index} of term {term}: it is committed")
 
     def written(self, node_id: str, journal: Journal) -> None:
-        self._written[node_id] = journal._entries.copy()
+        self._written[node_id] = self.log_of(journal)
 
     def synced(self, node_id: str) -> None:
         if node_id in self._written:
@@ -97,7 +104,7 @@ class Checker:
                 continue  # As in `removed`; the crash may have come in the middle of that.
             if self.committed.get(index) == (term, command) and journal.term_at(index) != term:
                 self.violation(f"{node_id} restarts without entry {index}, durable and committed")
-        self.durable[node_id] = journal._entries.copy()
+        self.durable[node_id] = self.log_of(journal)
 
     def wiped(self, node_id: str) -> None:
         self._terms.pop(node_id, None)
@@ -169,7 +176,7 @@ class Checker:
             if position >= len(journal._entries):
                 self.violation(f"{node_id} commits entry {index}, which it does not have")
                 return
-            command, _, term = journal._entries[position]
+            command, _, term = self._with_payload(*journal._entries[position])
             known = self.committed.get(index)
             if known is None:
                 if not leads:

@@ -27,6 +27,7 @@ from tocsin_node.raft import engine as engine_module
 from tocsin_node.raft.engine import Engine, JournalFailed, RaftOptions, StartRefused
 from tocsin_node.raft.errors import NodeRemoved
 from tocsin_node.raft.startup import StartFlag, check_start
+from tocsin_node.raft.storage import eviction
 from tocsin_node.raft.storage import journal as journal_module
 from tocsin_node.raft.storage.datadir import IDENTITY_NAME, JOURNAL_NAME
 from tocsin_node.raft.storage.journal import Journal
@@ -438,6 +439,8 @@ def _physics(cluster: Cluster) -> Iterator[tuple[Any, str, Any]]:
     yield _snapshots, "CHUNK_BYTES", 400
     yield _snapshots, "WINDOW_BYTES", 1600
     yield _snapshots, "RESEND_S", 0.5
+    yield eviction, "RECORD_BYTES_MIN", 0
+    yield eviction, "RESIDENT_BYTES", 100
     yield engine_module, "DISK_CHECK_S", 0.3
 
     add, remove = Journal.add, Journal.deleteEntriesFrom
@@ -448,7 +451,7 @@ def _physics(cluster: Cluster) -> Iterator[tuple[Any, str, Any]]:
         add(journal, command, idx, term)
 
     def watched_remove(journal: Journal, position: int) -> None:
-        entries = journal._entries[position:]
+        entries = checker.log_of(journal)[position:]
         checker.removed(_owner(cluster, journal), entries, in_term=journal.getCurrentTerm())
         remove(journal, position)
 

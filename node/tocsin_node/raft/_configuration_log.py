@@ -33,7 +33,8 @@ class ConfigurationLog:
             self._base = snapshot.configuration or self._members.founding
             self._base_index = snapshot.at
         self._later.clear()
-        self.update(self._journal[position] for position in range(1, len(self._journal)))
+        start = 1 + max(0, self._base_index - self._journal.first_index)
+        self.update(self._journal[position] for position in range(start, len(self._journal)))
         self._members.commit(self._base)
 
     def update(self, offered: Iterable[LogEntry]) -> None:

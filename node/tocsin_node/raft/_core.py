@@ -12,6 +12,7 @@ election (pre-vote), and compaction (off). Its transport is never made.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -31,10 +32,10 @@ from tocsin_node.raft._replication import ReplicationMonitor, lost_data
 from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._rules import MessageRules
 from tocsin_node.raft.configuration import Configuration
-from tocsin_node.raft.errors import JournalFull, UnsupportedCore
+from tocsin_node.raft.errors import EntryUnreadable, JournalFull, UnsupportedCore
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
-from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.journal import Journal, LogEntry
 from tocsin_node.raft.transport import Transport
 
 # The library has no types; naming it Any says so once.
@@ -64,6 +65,8 @@ _NEVER = 2**62
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
 
+logger = logging.getLogger(__name__)
+
 _create_journal = _syncobj.createJournal
 _create_poller = _syncobj.createPoller
 _syncobj.createJournal = lambda given: (
@@ -82,7 +85,7 @@ class Hooks(Protocol):
     def may_apply(self) -> bool: ...
     def append_batch(self) -> bool: ...
     def after_send(self) -> None: ...
-    def send_snapshot(self, node: PeerNode) -> None: ...
+    def send_snapshot(self, node: PeerNode) -> bool: ...
     def on_progress(self) -> None: ...
     def on_admitted(self) -> None: ...
 
@@ -452,7 +455,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def needs_snapshot(self, node: PeerNode) -> bool:
         """Whether this leader does not keep what a peer needs next."""
-        return node in self.members.peers and self.next_index(node) <= self._journal.first_index
+        return node in self.members.peers and self.next_index(node) <= self._journal.readable_after
 
     def forget_leader(self) -> None:
         """After so long without a word from it, this node names no leader to anybody."""
@@ -483,9 +486,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether a peer lacks entries that its link has room for now."""
         if not self.is_leader():
             return False
-        last = self._journal.last_index
+        first, last = self._journal.readable_after, self._journal.last_index
         return any(
-            self._journal.first_index < self.next_index(node) <= last and self._links.has_room(node)
+            first < self.next_index(node) <= last and self._links.has_room(node)
             for node in self.members.peers
         )
 
@@ -547,6 +550,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 break
             self._hooks.apply_entry(index, term, entry)
             self._SyncObj__raftLastApplied = index
+        self._journal.evict(self.applied_index())
         return self.applied_index() >= first
 
     def _tell_commit(self) -> None:
@@ -584,9 +588,10 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
 
     def _send_entries(self, node: PeerNode) -> None:
         """What a peer lacks, as far as there is room; a heartbeat if that is nothing."""
-        if self.needs_snapshot(node):
-            self._hooks.send_snapshot(node)
+        if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
+        if self.next_index(node) <= self._journal.first_index:
+            return  # A heartbeat could not name the previous entry.
         budget = SEND_BYTES_PER_PASS
         heartbeat = True
         clock = None if self._clock is None else self._clock.heartbeat_ms()
@@ -598,10 +603,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         ):
             heartbeat = False
             next_index = self.next_index(node)
-            previous_index, previous_term = self._SyncObj__getPrevLogIndexTerm(next_index)
-            entries: list[tuple[bytes, int, int]] = []
-            if next_index <= self._journal.last_index and self._links.has_room(node):
-                entries = self._SyncObj__getEntries(next_index, None, APPEND_BYTES_MAX)
+            previous_term = self._journal.term_at(next_index - 1)
+            previous_index = None if previous_term is None else next_index - 1
+            entries = self._entries_from(next_index) if self._links.has_room(node) else []
             if entries:
                 self._SyncObj__raftNextIndex[node] = entries[-1][1] + 1
                 budget -= sum(len(entry[0]) for entry in entries)
@@ -621,6 +625,16 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             )
             if not self.is_connected(node):
                 return
+
+    def _entries_from(self, index: int) -> list[LogEntry]:
+        """The entries for one message; none if the log ends before the index or cannot be read."""
+        entries: list[LogEntry] = []
+        if self._journal.readable_after < index <= self._journal.last_index:
+            try:
+                entries = self._SyncObj__getEntries(index, None, APPEND_BYTES_MAX)
+            except EntryUnreadable as error:
+                logger.error("%s; sending a snapshot instead", error)
+        return entries
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         self._replication = ReplicationMonitor(self.now())

@@ -49,7 +49,7 @@ RESEND_S = 2.0
 # machine encode at once.
 WORK_S = 0.0005
 RESTS = 3
-RESTS_AWAITED = 1  # for a backup, or while the log piles up in memory
+RESTS_AWAITED = 1  # for a backup, a follower or the next checkpoint
 REST_MAX_S = 0.2
 # While the rest of the node has much to do, it takes up to so many more rests of that length. The
 # log is whole without the snapshot, and most herds are over sooner than half a minute.
@@ -134,7 +134,8 @@ class Snapshots:
         self._bytes = 0
         self._checkpoint = kept[0].at if kept else journal.first_index
         self._busy = False
-        self._overdue = False  # another checkpoint came due while this one was being written
+        self._overdue = False  # a follower or the next checkpoint waits for this one
+        self._extra_after = 0.0  # the earliest time for another snapshot between checkpoints
         self._aside_count = 0  # what the thread does, and what waits for it
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()  # not complete yet
         self._put_off: tuple[Base, Captured] | None = None  # to be written once this node caught up
@@ -273,7 +274,7 @@ class Snapshots:
     def _may_rest(self) -> bool:
         """Whether nobody waits for the thread that writes a snapshot.
 
-        The log stays in memory until a snapshot covers it, so an overdue one is not deferred.
+        The log grows and the captured state stays in memory, so an overdue one is not deferred.
         """
         return self._aside_count <= 1 and not (self._closed or self._overdue)
 
@@ -317,20 +318,23 @@ class Snapshots:
 
     # Sending.
 
-    def send(self, node: Any) -> None:
+    def send(self, node: Any) -> bool:
         """In place of entries that are not kept any more: the next chunks of a snapshot.
 
-        Sends at least one message, which also tells the follower that its leader is alive.
+        Returns:
+            Whether it sent a message, which also tells the follower that its leader is alive.
+            If not, a snapshot has to be written first.
         """
-        transfer = self._transfers.get(node)
-        if transfer is None or transfer.term != self._core.current_term():
+        transfer, needed = self._transfers.get(node), self._journal.readable_after
+        term = self._core.current_term()
+        if transfer is None or transfer.term != term or transfer.snapshot.at < needed:
             self._drop(node)
             newest = self.newest
-            if newest is None:
-                self._begin_log_again(node)
-                return
+            if newest is None or newest.at < needed:
+                self._start_for(node)
+                return False
             logger.info("%s: sending node %s the snapshot at %d", self._id, node, newest.at)
-            transfer = _Transfer(newest, self._store.open(newest), self._core.current_term())
+            transfer = _Transfer(newest, self._store.open(newest), term)
             transfer.progress_at = self._core.now()
             self._transfers[node] = transfer
         if self._core.now() - transfer.progress_at > RESEND_S:
@@ -338,11 +342,14 @@ class Snapshots:
             transfer.progress_at = self._core.now()
         if not self._fill_window(node, transfer):
             self._send_chunk(node, transfer, b"")
+        return True
 
-    def _begin_log_again(self, node: Any) -> None:
-        """A node asks for what was never here: its log was made to start at another index."""
-        if not self._busy:
-            logger.warning("%s: node %s has a different first log index", self._id, node)
+    def _start_for(self, node: Any) -> None:
+        """Takes a snapshot for a node whose next entries are unreadable or were never here."""
+        self._overdue = True
+        if not self._busy and self._core.now() >= self._extra_after:
+            self._extra_after = self._core.now() + RESEND_S
+            logger.warning("%s: node %s needs entries that this log cannot supply", self._id, node)
             index = self._core.applied_index()
             self._start(index, self._journal.term_at(index) or 0)
 

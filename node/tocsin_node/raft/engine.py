@@ -695,10 +695,10 @@ class Engine:
             return Fitness(tuple(reasons))
         return Fitness((*reasons, *self._clock.unfit()), self._clock.tzdata)
 
-    def _send_snapshot(self, node: PeerNode) -> None:
+    def _send_snapshot(self, node: PeerNode) -> bool:
         if self._snapshots is None:
             raise AssertionError("the log was compacted, but snapshots are disabled")
-        self._snapshots.send(node)
+        return self._snapshots.send(node)
 
     def note_call(self) -> None:
         """Tells a started engine that the API accepted a call, so a herd makes room for more."""

@@ -222,6 +222,10 @@ class JournalFull(JournalFailed):
     """There is no room for what was to be written. The journal is as it was; try again later."""
 
 
+class EntryUnreadable(RaftError):
+    """An applied entry could not be read back from the journal. The state still has its effect."""
+
+
 class LogConflict(RaftError):
     """A leader's entries contradict entries already committed here."""
 

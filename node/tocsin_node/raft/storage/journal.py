@@ -38,8 +38,9 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple, SupportsIndex, overload
 
-from tocsin_node.raft.errors import JournalDamaged, JournalFailed, JournalFull
+from tocsin_node.raft.errors import EntryUnreadable, JournalDamaged, JournalFailed, JournalFull
 from tocsin_node.raft.storage.disk import DISK, Disk
+from tocsin_node.raft.storage.eviction import EvictionQueue, Location
 from tocsin_node.raft.storage.syncer import Syncer
 from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
@@ -128,7 +129,9 @@ class Journal:
         self._syncer = syncer
         self.watermark = WatermarkFile(folder, disk)
         self._syncing_watermark = False
-        self._entries: list[LogEntry] = []
+        self._entries: list[tuple[bytes | Location, int, int]] = []  # a location once evicted
+        self._evictable = EvictionQueue()
+        self._unreadable_index = 0
         self._term = 0
         self._vote: str | None = None
         self._snapshot_index = FIRST_INDEX
@@ -223,6 +226,11 @@ class Journal:
         return self._entries[0][1]
 
     @property
+    def readable_after(self) -> int:
+        """The base, or the newest evicted entry that could not be read back if that is later."""
+        return max(self.first_index, self._unreadable_index)
+
+    @property
     def last_index(self) -> int:
         return self._entries[-1][1] if self._entries else 0
 
@@ -314,6 +322,15 @@ class Journal:
         else:
             self._spare = fd
 
+    def evict(self, applied_index: int) -> None:
+        """Frees the payloads of older entries that are applied and durable.
+
+        Reading such an entry goes to the disk, and may raise EntryUnreadable.
+        """
+        for index, location in self._evictable.take_before(min(applied_index, self._durable_index)):
+            if (position := index - self.first_index) > 0:
+                self._entries[position] = location, index, self._entries[position][2]
+
     def compact(self, index: int) -> list[Path]:
         """Forgets entries below an index, which becomes the base.
 
@@ -392,15 +409,16 @@ class Journal:
     def __getitem__(self, item: slice) -> list[LogEntry]: ...
     def __getitem__(self, item: SupportsIndex | slice) -> LogEntry | list[LogEntry]:
         if not isinstance(item, slice):
-            return self._entries[item]
+            return self._entry(item)
         start, stop, _ = item.indices(len(self._entries))
-        entries = self._entries[start : min(stop, start + SLICE_ENTRIES_MAX)]
+        entries: list[LogEntry] = []
         size = 0
-        for count, entry in enumerate(entries):
+        for position in range(start, min(stop, start + SLICE_ENTRIES_MAX)):
             # Two always come: PySyncObj asks for a slice to learn whether a second entry exists.
-            if count >= 2 and size >= SLICE_BYTES_MAX:
-                return entries[:count]
-            size += len(entry[0])
+            if len(entries) >= 2 and size >= SLICE_BYTES_MAX:
+                break
+            entries.append(self._entry(position))
+            size += len(entries[-1][0])
         return entries
 
     def __len__(self) -> int:
@@ -471,6 +489,13 @@ class Journal:
             # Allocated room is written without asking for more, so nobody knows what this left.
             raise self._fail(error) from error
         self._blocked = False
+        offset = self._size - len(data)
+        for type_, index, _, payload in self._unsynced:
+            size = _HEADER.size + len(payload)
+            if type_ == _TYPE_ENTRY:
+                location = Location(self._segments[-1].number, self._seed, offset, size)
+                self._evictable.add(index, location)
+            offset += size
         self._unsynced.clear()
         self._written = Base(self.last_index, self._entries[-1][2])
 
@@ -596,6 +621,29 @@ class Journal:
 
     # Reading.
 
+    def _entry(self, position: SupportsIndex) -> LogEntry:
+        stored, index, term = self._entries[position]
+        if not isinstance(stored, Location):
+            return stored, index, term
+        path = self._folder / _segment_name(stored.segment)
+        try:
+            fd = self._disk.open(path)
+            try:
+                data = self._disk.read_at(fd, stored.size_bytes, stored.offset)
+            finally:
+                self._disk.close(fd)
+            record = _read_record(data, 0, stored.seed)
+        except OSError as error:
+            record = str(error)
+        if not isinstance(record, str):
+            if (record.type, record.at, record.term) == (_TYPE_ENTRY, index, term):
+                return record.payload, index, term
+            record = "another record is in its place"
+        self._unreadable_index = max(self._unreadable_index, index)
+        raise EntryUnreadable(
+            f"cannot read entry {index} from journal file {path} at byte {stored.offset}: {record}"
+        )
+
     def _load(self, snapshot: Base | None, first_index: int) -> None:
         found = self._disk.names(self._folder)
         if SPARE_NAME in found:
@@ -711,6 +759,8 @@ class Journal:
                     self._enter_segment(path, head)
                     head_bytes = record.end
                 self._replay(path, offset, record)
+            if record.type == _TYPE_ENTRY:
+                self._evictable.add(record.at, Location(number, seed, offset, record.end - offset))
             records += 1
             offset = record.end
         self._check_end(path, end=offset, size=len(data), torn=torn)
@@ -750,7 +800,9 @@ class Journal:
                 f"the segment before it holds {self._size} bytes of records, not"
                 f" {head.used_before}",
             )
-        if head.replaced or not self._segments:
+        # After a truncation into removed segments, only this header may know the last term.
+        lacks_term = self.term_at(head.written.at) == _UNKNOWN_TERM and len(self._entries) == 1
+        if head.replaced or not self._segments or lacks_term:
             self._entries[:] = [(_PLACEHOLDER, *head.written)]
         elif head.written != (self.last_index, self._entries[-1][2]):
             raise JournalDamaged(

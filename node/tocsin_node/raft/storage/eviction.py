@@ -1,0 +1,46 @@
+"""Chooses the journal entries whose payloads leave memory, and records where they are on disk.
+
+The log is kept back to the older of two snapshots, which can be hundreds of megabytes. Once an
+entry is applied, only a follower that lags needs its payload.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+
+import msgspec
+
+RECORD_BYTES_MIN = 1024  # a smaller record is not worth a read of its own
+RESIDENT_BYTES = 1024 * 1024  # of the newest records, for followers that are slightly behind
+
+
+class Location(msgspec.Struct, frozen=True, gc=False):
+    """The record of a log entry in a segment file."""
+
+    segment: int
+    seed: int  # of the segment's checksums
+    offset: int
+    size_bytes: int  # including the header
+
+
+class EvictionQueue:
+    """The written entries whose payloads are still in memory, in log order."""
+
+    def __init__(self) -> None:
+        self._queue: deque[tuple[int, Location]] = deque()
+        self._bytes = 0
+
+    def add(self, index: int, location: Location) -> None:
+        """Queues a written entry. It replaces any entries from the same index on."""
+        while self._queue and self._queue[-1][0] >= index:
+            self._bytes -= self._queue.pop()[1].size_bytes
+        if location.size_bytes >= RECORD_BYTES_MIN:
+            self._queue.append((index, location))
+            self._bytes += location.size_bytes
+
+    def take_before(self, index: int) -> Iterator[tuple[int, Location]]:
+        """Removes and yields the oldest entries below an index, while there are too many bytes."""
+        while self._bytes > RESIDENT_BYTES and self._queue[0][0] < index:
+            self._bytes -= self._queue[0][1].size_bytes
+            yield self._queue.popleft()
