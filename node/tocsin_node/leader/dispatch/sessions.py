@@ -86,10 +86,6 @@ class Session:
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
 
-    def expects_runs(self) -> bool:
-        """Whether a frame of assignments is likely to follow soon."""
-        return bool(self.granting or (self.offer and self.offer.item_ids and self.free() > 0))
-
     def send(self, runs: list[Assigned], total_bytes: int) -> None:
         """Sends granted runs, in several frames if their payloads need it."""
         for frame in _frames(runs) if total_bytes > FRAME_BYTES_MAX else (runs,):
@@ -232,6 +228,11 @@ class Sessions:
             if session.free() > 0 and (offer.item_ids or offer.notified):
                 self._ready.candidates[offer] = None
                 self._wake()
+
+    def expects_runs(self, session: Session) -> bool:
+        """Whether a grant to the session is in flight, or the dispatcher will soon consider it."""
+        is_candidate = session.offer in self._ready.candidates
+        return session.granting > 0 or (is_candidate and session.free() > 0)
 
     def end_turn(self, session: Session) -> None:
         """Moves a session that was given runs behind others with the same load."""

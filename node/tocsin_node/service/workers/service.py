@@ -18,9 +18,11 @@ from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
     drained,
 )
+from tocsin_node.service.workers._heartbeats import Heartbeats
 from tocsin_node.service.workers._hello import (
     check_name,
 )
+from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.stream import SessionStream
 from tocsin_node.slicing import SharedSlice
 
@@ -40,7 +42,8 @@ class WorkerService:
         self.dispatcher = dispatcher
         self.leases = leases
         self.time_slice = SharedSlice(replica.clock)  # for the frames of all sessions
-        self._streams = 0
+        self.timers = SessionTimers(replica.clock)
+        self.heartbeats = Heartbeats(replica, dispatcher, leases, self.time_slice)
 
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
@@ -48,15 +51,18 @@ class WorkerService:
         if not self.leads():
             await context.write(self.redirect())
             return
-        if self._streams >= SESSIONS_MAX:
+        if len(self.timers) >= SESSIONS_MAX:
             raise RequestError(
                 "OVERLOADED", f"this node is at its limit of {SESSIONS_MAX} worker sessions"
             )
-        self._streams += 1
+        stream = SessionStream(self, request_iterator, context)
+        self.timers.add(stream)
         try:
-            await SessionStream(self, request_iterator, context).run()
+            await stream.run()
         finally:
-            self._streams -= 1
+            await self.timers.remove(stream)
+            if not self.timers:
+                await self.heartbeats.clear()
 
     async def ListWorkers(  # noqa: N802
         self, request: worker_pb2.ListWorkersRequest, context: CallContext

@@ -16,10 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections import deque
-from collections.abc import AsyncIterable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import AsyncIterable, Sequence
+from typing import TYPE_CHECKING
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, refuse_field
@@ -56,15 +55,12 @@ if TYPE_CHECKING:
 
 
 HELLO_WITHIN_S = 5.0
-PULSE_S = 0.5  # between two checks for a silent worker
-KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner
 QUIET_PULSES_MAX = 4  # pulses in a row without a frame, after which nothing is assigned
 SILENT_PULSES_MAX = 10  # the same, after which the worker is taken for gone
 SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with it
 FRAMES_MAX = 1_000  # frames that wait to be read by the worker
 UNBLOCK_AFTER_S = 1.0  # for a last frame to leave, before the call is cut off
 RETRY_S = 0.2  # before a report is proposed again whose outcome is open
-ACK_WAIT_S = 0.02  # an acknowledgement of reports may wait, to share a write with assignments
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
 REPORTS_ADVISED = 500  # of them; each frame is one operation of the log
@@ -73,15 +69,6 @@ BATCHES_IN_FLIGHT_MAX = 64  # Completions frames of one worker that are on their
 log = logging.getLogger(__name__)
 
 _Frame = worker_pb2.SessionResponse
-
-
-class _Heard(NamedTuple):
-    """A heartbeat that waits for a round, with what became of each lease that it names."""
-
-    seq: int
-    leases: list[worker_pb2.Lease]
-    named: list[tuple[str, int]]  # the same, as run and token
-    renewed: list[bool]
 
 
 class SessionStream:
@@ -106,9 +93,6 @@ class SessionStream:
         self._refusal: RequestError | None = None
         self._silent_pulses = 0
         self._reads = True  # else the frames of the worker wait for a report to be written
-        self._written_ms = 0  # when the last write began, in elapsed time
-        self._heartbeats: deque[_Heard] = deque()
-        self._heartbeat_came = asyncio.Event()
         self._reports = asyncio.Semaphore(BATCHES_IN_FLIGHT_MAX)
         self._report_tasks: set[asyncio.Task[None]] = set()
         self._checkpoints = Checkpoints(
@@ -119,7 +103,6 @@ class SessionStream:
         )
         self._cut_off: asyncio.TimerHandle | None = None
         self._was_cut = False
-        self._held_back: asyncio.TimerHandle | None = None  # sends the frames that may wait
 
     async def run(self) -> None:
         """Serves until the session ends.
@@ -127,16 +110,7 @@ class SessionStream:
         Raises:
             RequestError: the worker broke the rules of the session.
         """
-        tasks = [
-            asyncio.ensure_future(work)
-            for work in (
-                self._read(),
-                self._guarded(self._acknowledge(), "heartbeats"),
-                self._guarded(self._checkpoints.write(), "checkpoints"),
-                self._guarded(self._keep_alive(), "keepalives"),
-                self._guarded(self._beat(), "silence checks"),
-            )
-        ]
+        tasks = [asyncio.create_task(self._read()), asyncio.create_task(self._write_checkpoints())]
         try:
             await self._write()
         except asyncio.CancelledError:
@@ -156,12 +130,17 @@ class SessionStream:
         if self._refusal is not None:
             raise self._refusal
 
-    async def _guarded(self, work: Coroutine[Any, Any, None], what: str) -> None:
-        """Ends the session if a part of it fails: a worker without answers would wait for them."""
+    async def _write_checkpoints(self) -> None:
         try:
-            await work
+            await self._checkpoints.write()
         except Exception as error:
-            log.exception("internal error while handling %s of worker %s", what, self._name())
+            self.fail(error, "checkpoints")
+
+    def fail(self, error: Exception, what: str) -> None:
+        """Ends the session after an internal error, so its worker does not wait for answers."""
+        if not self._ended:
+            name = self._name()
+            log.error("internal error while handling %s of worker %s", what, name, exc_info=error)
             self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
 
     def _name(self) -> str:
@@ -173,14 +152,11 @@ class SessionStream:
         while True:
             while self._outgoing:
                 frame, size_bytes = self._next_frame()
-                self._written_ms = self._service.replica.clock.elapsed_ms()
+                self._service.timers.writes(self)
                 await self._context.write(frame)
                 self._backlog_bytes -= size_bytes
                 if size_bytes and self._session is not None:
                     self._service.dispatcher.sessions.reconsider(self._session)
-            if self._held_back is not None:
-                self._held_back.cancel()
-                self._held_back = None
             if self._ended:
                 return
             self._wake.clear()
@@ -214,20 +190,20 @@ class SessionStream:
             return
         self._outgoing.append((frame, size_bytes))
         self._backlog_bytes += size_bytes
-        if not may_wait:
-            self._wake.set()
-        elif self._held_back is None:
-            self._hold_back()
-
-    def _hold_back(self) -> None:
-        self._held_back = asyncio.get_running_loop().call_later(ACK_WAIT_S, self._end_hold)
-
-    def _end_hold(self) -> None:
-        """Frames wait on while a grant is in flight, at most until the next keepalive."""
-        if self._session is not None and self._session.granting and not self._ended:
-            self._hold_back()
+        if may_wait and self._reads_groups and self.expects_runs():
+            self._service.timers.hold(self)
         else:
-            self._wake.set()
+            self.flush()
+
+    def flush(self) -> None:
+        self._wake.set()
+
+    def expects_runs(self) -> bool:
+        session = self._session
+        return session is not None and self._service.dispatcher.sessions.expects_runs(session)
+
+    def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None:
+        self._send(_Frame(heartbeat_ack=ack), may_wait=not urgent)
 
     def _end(self, refusal: RequestError | None = None) -> None:
         """Lets go of the session once what waits has been sent, or soon if nobody reads it."""
@@ -247,31 +223,25 @@ class SessionStream:
             self._was_cut = True
             self._handler.cancel()
 
-    async def _keep_alive(self) -> None:
-        """Sends an empty frame when nothing else has been written for a while."""
-        clock = self._service.replica.clock
-        while not self._ended:
-            left_ms = self._written_ms + KEEPALIVE_MS - clock.elapsed_ms()
-            if left_ms <= 0 and self._session is not None:
-                self._send(_Frame(heartbeat_ack=worker_pb2.HeartbeatAck()))
-            await asyncio.sleep((left_ms if left_ms > 0 else KEEPALIVE_MS) / 1_000)
+    def keep_alive(self) -> None:
+        if self._session is not None:
+            self.acknowledge(worker_pb2.HeartbeatAck(), urgent=True)
 
-    async def _beat(self) -> None:
+    def pulse(self) -> None:
         """Notices a silent worker.
 
         Silence is counted in pulses, not on a clock: after this node was frozen, one pulse passes
         before the frames that came meanwhile are read, not all of them at once. While this side
         does not read, the worker is not silent, whatever it sends.
         """
-        while not self._ended:
-            await asyncio.sleep(PULSE_S)
-            if self._reads:
-                self._silent_pulses += 1
-            if self._silent_pulses >= SILENT_PULSES_MAX:
-                log.info("worker %s is not responding; closing its session", self._name())
-                self._end()
-            elif self._session is not None and self._silent_pulses >= QUIET_PULSES_MAX:
-                self._session.quiet = True
+        if self._ended or self._session is None or not self._reads:
+            return
+        self._silent_pulses += 1
+        if self._silent_pulses >= SILENT_PULSES_MAX:
+            log.info("worker %s is not responding; closing its session", self._name())
+            self._end()
+        elif self._silent_pulses >= QUIET_PULSES_MAX:
+            self._session.quiet = True
 
     def _hear(self) -> None:
         self._silent_pulses = 0
@@ -341,9 +311,7 @@ class SessionStream:
         except RaftError:
             self.redirect()
         except Exception as error:
-            if not self._ended:
-                log.exception("internal error while handling a worker's frame")
-                self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
+            self.fail(error, "a frame")
         finally:
             self._end()
 
@@ -367,7 +335,6 @@ class SessionStream:
             spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
         await service.leases.confirm()
         await service.time_slice.admit()
-        self._silent_pulses = 0
         if not service.leads() or self._ended:
             self.redirect()
             return
@@ -426,7 +393,8 @@ class SessionStream:
         kind = frame.WhichOneof("msg")
         if kind == "heartbeat":
             check_items(frame.heartbeat.items, "heartbeat.items", most=HELD_MAX)
-            self._take_heartbeat(session, frame.heartbeat)
+            session.last_heartbeat_time_ms = self._service.replica.clock.now_ms()
+            self._service.heartbeats.take(self, session.instance_id, frame.heartbeat)
         elif kind == "credit":
             self._take_credit(session, frame.credit)
         elif kind == "completions":
@@ -463,53 +431,6 @@ class SessionStream:
         self._report_tasks.discard(task)
         self._reports.release()
 
-    # -- heartbeats --------------------------------------------------------------------------------
-
-    def _take_heartbeat(self, session: Session, heartbeat: worker_pb2.Heartbeat) -> None:
-        """Renews at once, since too long is safe; the worker hears of it after a round."""
-        service = self._service
-        session.last_heartbeat_time_ms = service.replica.clock.now_ms()
-        leases = [item.lease for item in heartbeat.items]
-        named = [(lease.run, lease.fencing_token) for lease in leases]
-        renewed = service.leases.renew(named, session.instance_id)
-        progress = service.dispatcher.progress
-        for item, (run, _), kept in zip(heartbeat.items, named, renewed, strict=True):
-            if kept and (item.progress or progress) and math.isfinite(item.progress):
-                progress[run] = min(max(item.progress, 0.0), 1.0)
-        self._heartbeats.append(_Heard(heartbeat.seq, leases, named, renewed))
-        self._heartbeat_came.set()
-
-    async def _acknowledge(self) -> None:
-        """Answers all heartbeats that came before a round, when it is over."""
-        while not self._ended:
-            while not self._heartbeats:
-                self._heartbeat_came.clear()
-                await self._heartbeat_came.wait()
-            waiting = list(self._heartbeats)
-            self._heartbeats.clear()
-            try:
-                await self._service.leases.confirm()
-            except RaftError as error:
-                # Unacknowledged, so the worker counts on nothing; the session is redirected if
-                # this node no longer leads, and has other heartbeats coming if it does.
-                log.info("could not acknowledge heartbeats from worker %s: %s", self._name(), error)
-                continue
-            for heard in waiting:
-                await self._service.time_slice.admit()
-                self._send(_Frame(heartbeat_ack=self._heartbeat_ack(heard)))
-
-    def _heartbeat_ack(self, heard: _Heard) -> worker_pb2.HeartbeatAck:
-        assert self._session is not None, "heartbeats are taken in after the greeting"
-        instance_id, holds = self._session.instance_id, self._service.leases.holds
-        ack = worker_pb2.HeartbeatAck(seq=heard.seq)
-        runs = self._service.replica.state.runs
-        for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
-            if not kept or not holds(run, token, instance_id):  # it may have ended in the round
-                ack.lost.append(lease)
-            elif runs[run].cancel_requested:
-                ack.cancels.add(lease=lease, reason=runs[run].reason)
-        return ack
-
     # -- reports -----------------------------------------------------------------------------------
 
     async def _report(self, completions: worker_pb2.Completions) -> None:
@@ -517,13 +438,11 @@ class SessionStream:
         try:
             results = await self._propose_reports(completions)
             acks = acknowledgements(completions, results, in_groups=self._reads_groups)
-            busy = self._session is not None and self._session.expects_runs()
-            self._send(_Frame(completion_acks=acks), may_wait=busy and self._reads_groups)
+            self._send(_Frame(completion_acks=acks), may_wait=True)
         except RequestError as refusal:
             self._end(refusal)
         except Exception as error:
-            log.exception("internal error while handling a worker's reports")
-            self._end(RequestError("INTERNAL", f"internal error: {type(error).__name__}"))
+            self.fail(error, "reports")
 
     async def _propose_reports(self, completions: worker_pb2.Completions) -> list[Result]:
         """Proposes until there is an answer: a report's token makes repeating it harmless.

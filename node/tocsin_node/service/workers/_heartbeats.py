@@ -1,0 +1,100 @@
+"""Renews leases on a heartbeat, and answers the heartbeats of all sessions after shared rounds."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from typing import NamedTuple, Protocol
+
+from tocsin.v1 import worker_pb2
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.leases import Leases
+from tocsin_node.raft.errors import RaftError
+from tocsin_node.replica import Replica
+from tocsin_node.slicing import SharedSlice
+
+# The pause after a round grows with the fleet, whose heartbeats would otherwise start one each.
+SESSIONS_PER_PAUSE_MS = 10
+PAUSE_MS_MAX = 40
+
+log = logging.getLogger(__name__)
+
+
+class Sender(Protocol):
+    """The stream that a heartbeat came from."""
+
+    def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None: ...
+    def fail(self, error: Exception, what: str) -> None: ...
+
+
+class _Heard(NamedTuple):
+    """A heartbeat that waits for a round, with whether each of its leases was renewed."""
+
+    sender: Sender
+    instance_id: str
+    seq: int
+    leases: list[worker_pb2.Lease]
+    named: list[tuple[str, int]]  # the same, as run and token
+    renewed: list[bool]
+
+
+class Heartbeats:
+    """The unanswered heartbeats of one node's sessions."""
+
+    def __init__(
+        self, replica: Replica, dispatcher: Dispatcher, leases: Leases, time_slice: SharedSlice
+    ) -> None:
+        self._replica = replica
+        self._dispatcher = dispatcher
+        self._leases = leases
+        self._time_slice = time_slice
+        self._waiting: list[_Heard] = []
+        self._task: asyncio.Task[None] | None = None
+
+    def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
+        """Renews at once, since too long is safe. The worker is told after the next round."""
+        items, progress = heartbeat.items[:], self._dispatcher.progress
+        leases = [item.lease for item in items]
+        named = [(lease.run, lease.fencing_token) for lease in leases]
+        renewed = self._leases.renew(named, instance_id) if named else []
+        for item, (run, _), kept in zip(items, named, renewed, strict=True):
+            if kept and (item.progress or progress) and math.isfinite(item.progress):
+                progress[run] = min(max(item.progress, 0.0), 1.0)
+        self._waiting.append(_Heard(sender, instance_id, heartbeat.seq, leases, named, renewed))
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run())
+
+    async def clear(self) -> None:
+        """Drops what is unanswered, once the last session has ended."""
+        task, self._task, self._waiting = self._task, None, []
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        while self._waiting:
+            batch, self._waiting = self._waiting, []
+            try:
+                await self._leases.confirm()
+                for heard in batch:
+                    await self._time_slice.admit()
+                    heard.sender.acknowledge(self._answer(heard), urgent=bool(heard.named))
+            except RaftError as error:
+                # The workers count on nothing. They are redirected, or send further heartbeats.
+                log.info("could not acknowledge %d heartbeats: %s", len(batch), error)
+            except Exception as error:
+                for heard in batch:
+                    heard.sender.fail(error, "heartbeats")
+            if pause_ms := len(self._dispatcher.sessions) // SESSIONS_PER_PAUSE_MS:
+                await asyncio.sleep(min(pause_ms, PAUSE_MS_MAX) / 1_000)
+
+    def _answer(self, heard: _Heard) -> worker_pb2.HeartbeatAck:
+        ack = worker_pb2.HeartbeatAck(seq=heard.seq)
+        runs, holds = self._replica.state.runs, self._leases.holds
+        for lease, (run, token), kept in zip(heard.leases, heard.named, heard.renewed, strict=True):
+            if not kept or not holds(run, token, heard.instance_id):  # it may have ended since
+                ack.lost.append(lease)
+            elif runs[run].cancel_requested:
+                ack.cancels.add(lease=lease, reason=runs[run].reason)
+        return ack

@@ -1,0 +1,101 @@
+"""The timers that all worker sessions share: keepalives, silence checks and held frames."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from tocsin_node.slicing import ElapsedClock, TimeSlice
+
+PULSE_S = 0.5  # between two checks for a silent worker
+KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner
+HOLD_CHECK_S = 0.02
+HOLD_MS_MAX = 700  # after the previous write; a worker looks for another leader after a second
+
+
+class Timed(Protocol):
+    """A session's stream."""
+
+    def pulse(self) -> None: ...
+    def keep_alive(self) -> None: ...
+    def expects_runs(self) -> bool: ...
+    def flush(self) -> None: ...
+    def fail(self, error: Exception, what: str) -> None: ...
+
+
+class SessionTimers:
+    """Runs three tasks while there are any streams, however many there are."""
+
+    def __init__(self, clock: ElapsedClock) -> None:
+        self._clock = clock
+        self._written_ms: OrderedDict[Timed, int] = OrderedDict()  # all streams, oldest first
+        self._held: dict[Timed, None] = {}
+        self._any_held = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def __len__(self) -> int:
+        return len(self._written_ms)
+
+    def add(self, stream: Timed) -> None:
+        self._written_ms[stream] = self._clock.elapsed_ms()
+        if not self._tasks:
+            steps = self._pulse, self._keep_alive, self._release
+            self._tasks = [asyncio.create_task(self._repeat(step)) for step in steps]
+
+    async def remove(self, stream: Timed) -> None:
+        del self._written_ms[stream]
+        self._held.pop(stream, None)
+        if not self._written_ms:
+            tasks, self._tasks = self._tasks, []
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def writes(self, stream: Timed) -> None:
+        """Notes that a stream begins to write all that waits."""
+        self._written_ms[stream] = self._clock.elapsed_ms()
+        self._written_ms.move_to_end(stream)
+        self._held.pop(stream, None)
+
+    def hold(self, stream: Timed) -> None:
+        """Lets a stream's frames wait to share a write with the assignments that it expects."""
+        self._held[stream] = None
+        self._any_held.set()
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                await step()
+            except Exception as error:
+                for stream in self._written_ms:
+                    stream.fail(error, "timers")
+
+    async def _pulse(self) -> None:
+        await asyncio.sleep(PULSE_S)
+        async for streams in TimeSlice(self._clock).parts(list(self._written_ms)):
+            for stream in streams:
+                stream.pulse()
+
+    async def _keep_alive(self) -> None:
+        written_ms = self._written_ms
+        left_ms = next(iter(written_ms.values())) + KEEPALIVE_MS - self._clock.elapsed_ms()
+        await asyncio.sleep(left_ms / 1_000)
+        idle_ms, time_slice = self._clock.elapsed_ms() - KEEPALIVE_MS, TimeSlice(self._clock)
+        while written_ms[stream := next(iter(written_ms))] <= idle_ms:
+            self.writes(stream)
+            stream.keep_alive()
+            await time_slice.pause_if_expired()
+
+    async def _release(self) -> None:
+        await self._any_held.wait()
+        await asyncio.sleep(HOLD_CHECK_S)
+        overdue_ms = self._clock.elapsed_ms() - HOLD_MS_MAX
+        async for streams in TimeSlice(self._clock).parts(list(self._held)):
+            for stream in filter(self._held.__contains__, streams):
+                if self._written_ms[stream] <= overdue_ms or not stream.expects_runs():
+                    del self._held[stream]
+                    stream.flush()
+        if not self._held:
+            self._any_held.clear()
