@@ -1,0 +1,75 @@
+"""What worker sessions share: confirmation rounds, timers and writes."""
+
+import asyncio
+
+import pytest
+
+from tests.support.leader import ROUND_S, Node, WorkerStream, virtual
+from tocsin.v1 import worker_pb2
+from tocsin_node.core.model import Overlap
+
+
+async def greeted(node, count):
+    workers = [node.worker(worker_id=f"w{number}") for number in range(count)]
+    await asyncio.gather(*(worker.greet() for worker in workers))
+    return workers
+
+
+@virtual
+async def test_the_heartbeats_of_a_large_fleet_share_few_rounds():
+    async with Node() as node:
+        workers = await greeted(node, 400)
+        before = node.engine.rounds
+        for worker in workers:
+            worker.beat()
+            await asyncio.sleep(0.002)
+        for worker in workers:
+            assert (await worker.next("heartbeat_ack", within_s=0.1)).seq == 1
+        assert node.engine.rounds - before <= 21
+
+
+@virtual
+async def test_keepalives_continue_as_sessions_come_and_go_and_no_task_remains():
+    async with Node() as node:
+        tasks = asyncio.all_tasks()
+        for _ in range(2):
+            gone, stuck, idle = await greeted(node, 3)
+            await gone.close()
+            stuck.context.reads.clear()
+            for _ in range(5):
+                before = idle.context.count
+                await asyncio.sleep(1)
+                assert idle.context.count > before
+            idle.beat()
+            await stuck.close()
+            await idle.close()
+            await asyncio.sleep(2 * ROUND_S)  # a round in progress outlives its sessions
+            assert asyncio.all_tasks() == tasks
+
+
+@pytest.mark.parametrize(("busy_s", "writes"), [(0.3, 1), (0.85, 2)])
+def test_an_acknowledgement_waits_a_limited_time_for_a_busy_dispatcher(monkeypatch, busy_s, writes):
+    monkeypatch.setattr(WorkerStream, "reads_groups", True)
+
+    @virtual
+    async def scenario():
+        async with Node() as node:
+            await node.create(overlap=Overlap.ALLOW)
+            await node.trigger()
+            second = await node.trigger()
+            worker = node.worker(slots=1)
+            await worker.greet()
+            (first,) = await worker.take()
+            before, dispatch = worker.context.count, node.dispatcher._pass
+
+            async def busy():
+                await asyncio.sleep(busy_s)
+                await dispatch()
+
+            monkeypatch.setattr(node.dispatcher, "_pass", busy)
+            worker.credit(1)
+            assert await worker.succeed(first.lease) == worker_pb2.COMPLETION_OUTCOME_APPLIED
+            assert await worker.take_runs(1) == [second]
+            assert worker.context.count - before == writes
+
+    scenario()
