@@ -6,7 +6,9 @@ import pytest
 
 from tests.support.leader import ROUND_S, Node, WorkerStream, virtual
 from tocsin.v1 import worker_pb2
-from tocsin_node.core.model import Overlap
+from tocsin_node.core.model import Overlap, RunState
+
+APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
 
 
 async def greeted(node, count):
@@ -68,8 +70,47 @@ def test_an_acknowledgement_waits_a_limited_time_for_a_busy_dispatcher(monkeypat
 
             monkeypatch.setattr(node.dispatcher, "_pass", busy)
             worker.credit(1)
-            assert await worker.succeed(first.lease) == worker_pb2.COMPLETION_OUTCOME_APPLIED
+            assert await worker.succeed(first.lease) == APPLIED
             assert await worker.take_runs(1) == [second]
             assert worker.context.count - before == writes
 
     scenario()
+
+
+async def holding(node, count):
+    await node.create(overlap=Overlap.ALLOW)
+    workers = await greeted(node, count)
+    for _ in workers:
+        await node.trigger()
+    return workers, [(await worker.take())[0].lease for worker in workers]
+
+
+@pytest.mark.parametrize(
+    ("fault", "size", "entries"), [("", 10, 1), ("", 16_380, 2), ("refused", 10, 4)]
+)
+def test_simultaneous_reports_are_merged_and_each_gets_its_own_answer(fault, size, entries):
+    @virtual
+    async def scenario():
+        async with Node() as node:
+            workers, leases = await holding(node, 4)
+            leases[1].fencing_token += 100
+            results, before = [b"", b"stale", b"c" * size, b"d" * size], len(node.engine.log)
+            node.engine.faults.append(fault)
+            outcomes = await asyncio.gather(*map(WorkerStream.succeed, workers, leases, results))
+            assert outcomes == [APPLIED, FENCED, APPLIED, APPLIED]
+            assert [node.run(lease.run).result for lease in leases] == [b"", b"", *results[2:]]
+            assert len(node.engine.log) - before == entries
+
+    scenario()
+
+
+@virtual
+async def test_a_session_that_ends_does_not_take_merged_reports_with_it():
+    async with Node() as node:
+        workers, leases = await holding(node, 2)
+        report = worker_pb2.Completions.Item(lease=leases[0], result=b"")
+        workers[0].send(completions=worker_pb2.Completions(seq=1, items=[report]))
+        workers[0].finish()
+        assert await workers[1].succeed(leases[1]) == APPLIED
+        assert workers[0].call.done()
+        assert len(node.runs_in(RunState.SUCCEEDED)) == 2

@@ -23,6 +23,7 @@ from tocsin_node.service.workers._checkpoints import outcome_of
 BATCH_MAX = 1_000  # reports in one frame
 RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
 GROUP_BYTES_MAX = 32 * 1024  # of results in one group, which must fit one operation of the log
+RETRY_S = 0.2  # before a report is proposed again whose outcome is open
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
 DETAILS_BYTES_MAX = 64 * 1024

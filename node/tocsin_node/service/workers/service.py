@@ -22,6 +22,7 @@ from tocsin_node.service.workers._heartbeats import Heartbeats
 from tocsin_node.service.workers._hello import (
     check_name,
 )
+from tocsin_node.service.workers._merging import ReportMerger
 from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.stream import SessionStream
 from tocsin_node.slicing import SharedSlice
@@ -42,6 +43,7 @@ class WorkerService:
         self.dispatcher = dispatcher
         self.leases = leases
         self.time_slice = SharedSlice(replica.clock)  # for the frames of all sessions
+        self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases, self.time_slice)
 

@@ -18,11 +18,13 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, refuse_field
-from tocsin_node.core.command import Release
+from tocsin_node.core.batch import Group
+from tocsin_node.core.command import Command, Release
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
@@ -44,6 +46,7 @@ from tocsin_node.service.workers._hello import (
 )
 from tocsin_node.service.workers._reports import (
     BATCH_MAX,
+    RETRY_S,
     acknowledgements,
     check_items,
     check_reports,
@@ -60,7 +63,6 @@ SILENT_PULSES_MAX = 10  # the same, after which the worker is taken for gone
 SHARED_BYTES_MAX = 256 * 1024  # of a frame, after which no other travels with it
 FRAMES_MAX = 1_000  # frames that wait to be read by the worker
 UNBLOCK_AFTER_S = 1.0  # for a last frame to leave, before the call is cut off
-RETRY_S = 0.2  # before a report is proposed again whose outcome is open
 HEARTBEAT_MS_MAX = 1_000
 HEARTBEAT_MS_MIN = 200
 REPORTS_ADVISED = 500  # of them; each frame is one operation of the log
@@ -418,12 +420,37 @@ class SessionStream:
             session, slots=credit.slots, seen_assign_seq=credit.seen_assign_seq
         )
 
+    # -- reports -----------------------------------------------------------------------------------
+
     async def _write_to_log(self, completions: worker_pb2.Completions) -> None:
         """Has reports of the worker written into the log, not too many frames at once."""
         self._reads = False
         await self._reports.acquire()
         self._reads = True
-        task = asyncio.ensure_future(self._report(completions))
+        commands = self._commands_of(completions)
+        if not self._service.reports.offer(commands, partial(self._merged, completions)):
+            self._start_report(completions, commands)
+
+    def _commands_of(self, completions: worker_pb2.Completions) -> Sequence[Command | Group]:
+        replica = self._service.replica
+        reports = commands_of(completions, result_bytes_max=replica.config.limits.result_bytes)
+        reports = [for_schema(report, replica.state.schema) for report in reports]
+        return ownership.screened(replica.state, self._context.caller, reports)
+
+    def _merged(self, completions: worker_pb2.Completions, results: list[Result] | None) -> None:
+        try:
+            if results is not None:
+                self._reports.release()
+                self._acknowledge_reports(completions, results)
+            elif not self._ended:
+                self._start_report(completions, self._commands_of(completions))
+        except Exception as error:
+            self.fail(error, "reports")
+
+    def _start_report(
+        self, completions: worker_pb2.Completions, commands: Sequence[Command | Group]
+    ) -> None:
+        task = asyncio.ensure_future(self._report(completions, commands))
         self._report_tasks.add(task)
         task.add_done_callback(self._report_done)
 
@@ -431,30 +458,30 @@ class SessionStream:
         self._report_tasks.discard(task)
         self._reports.release()
 
-    # -- reports -----------------------------------------------------------------------------------
+    def _acknowledge_reports(
+        self, completions: worker_pb2.Completions, results: list[Result]
+    ) -> None:
+        acks = acknowledgements(completions, results, in_groups=self._reads_groups)
+        self._send(_Frame(completion_acks=acks), may_wait=True)
 
-    async def _report(self, completions: worker_pb2.Completions) -> None:
+    async def _report(
+        self, completions: worker_pb2.Completions, commands: Sequence[Command | Group]
+    ) -> None:
         """Writes reports into the log and acknowledges them once they have been applied."""
         try:
-            results = await self._propose_reports(completions)
-            acks = acknowledgements(completions, results, in_groups=self._reads_groups)
-            self._send(_Frame(completion_acks=acks), may_wait=True)
+            self._acknowledge_reports(completions, await self._propose_reports(commands))
         except RequestError as refusal:
             self._end(refusal)
         except Exception as error:
             self.fail(error, "reports")
 
-    async def _propose_reports(self, completions: worker_pb2.Completions) -> list[Result]:
+    async def _propose_reports(self, commands: Sequence[Command | Group]) -> list[Result]:
         """Proposes until there is an answer: a report's token makes repeating it harmless.
 
         Nothing is acknowledged while its outcome is open. When this node no longer leads the
         session ends, this task with it, and the worker sends its reports to the next leader.
         """
         replica, leases = self._service.replica, self._service.leases
-        limit_bytes = replica.config.limits.result_bytes
-        reports = commands_of(completions, result_bytes_max=limit_bytes)
-        reports = [for_schema(report, replica.state.schema) for report in reports]
-        commands = ownership.screened(replica.state, self._context.caller, reports)
         releases = [command for command in commands if isinstance(command, Release)]
         leases.seal(releases)
         try:
