@@ -376,16 +376,22 @@ class Replica:
         """Keeps heavy parts in separate log entries. The timeout applies to each part."""
         results: list[Result] = []
         term = self.state.term
+
+        async def propose(part: fanout.Batch) -> list[Result]:
+            if self.state.term != term:
+                raise OutcomeUnknown("the leader changed during a batch")
+            try:
+                return await self._propose(part, timeout, reserved)
+            except RaftError as error:
+                if results:
+                    raise OutcomeUnknown(f"a batch was applied in part: {error}") from error
+                raise
+
         for part in fanout.split(self.state, batch):
             async with self._heavy:
-                if self.state.term != term:
-                    raise OutcomeUnknown("the leader changed during a batch")
-                try:
-                    results += await self._propose(part, timeout, reserved)
-                except RaftError as error:
-                    if results:
-                        raise OutcomeUnknown(f"a batch was applied in part: {error}") from error
-                    raise
+                for cancel in fanout.cancellations(self.state, part, self.clock.now_ms()):
+                    await propose([cancel])
+                results += await propose(part)
         return results
 
     async def _propose(self, batch: fanout.Batch, timeout: float, reserved: bool) -> list[Result]:

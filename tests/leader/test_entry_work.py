@@ -73,7 +73,7 @@ async def test_jobs_that_catch_up_are_batched_by_their_occurrences():
 
 @virtual
 async def test_fires_that_cancel_runs_with_dependants_take_several_entries(monkeypatch):
-    monkeypatch.setattr(fanout, "PART_RUNS", 20)
+    monkeypatch.setattr(fanout, "PART_RUNS", 22)  # two cancelled runs and their dependants
     node, names = Node(), [f"default/j{number}" for number in range(6)]
     retry = RetryPolicy(initial_backoff_ms=3_600_000)
     for name in names:
@@ -110,5 +110,74 @@ def test_a_long_history_is_deleted_in_parts(monkeypatch, schema, removed):
             assert [count for count in gone if count] == removed
             assert not node.state.runs
             await cleaner.stop()
+
+    play()
+
+
+async def retrying_backlog(node, name=JOB, **changes):
+    """A job that changed to `cancel_running` while 25 overlapping runs waited for a retry."""
+    retry = RetryPolicy(initial_backoff_ms=3_600_000)
+    node.state.limits = Limits(runs_per_job=100)
+    await node.create(name, every_s=100, overlap=Overlap.ALLOW, retry=retry)
+    names = [await node.trigger(name) for _ in range(25)]
+    for run in names:
+        held = await node.propose(c.Grant(run, "w", "i"))
+        await node.propose(c.Complete(run, held.last_token, AttemptOutcome.FAILED))
+    await node.update(name, **{"overlap": Overlap.CANCEL_RUNNING, **changes})
+    return names
+
+
+@pytest.mark.parametrize("by", ["ticker", "edit"])
+def test_an_occurrence_cancels_many_runs_in_parts(monkeypatch, by):
+    monkeypatch.setattr(fanout, "PART_RUNS", 10)
+
+    @virtual
+    async def play():
+        node, ended = Node(), []
+        names = await retrying_backlog(node)
+        node.replica.subscribe(lambda changes: ended.append(len(changes.over)))
+        await asyncio.sleep(110)
+        if by == "edit":
+            await node.update(priority=7)
+        async with node:
+            await until(lambda: len(node.state.waiting) == 1)
+        assert [count for count in ended if count] == [10, 10, 5]
+        assert {node.run(name).reason for name in names} == {"a newer run of its job is due"}
+
+    play()
+
+
+@virtual
+async def test_jobs_that_each_cancel_some_runs_fire_in_separate_entries(monkeypatch):
+    monkeypatch.setattr(fanout, "PART_RUNS", 30)
+    node, ended = Node(), []
+    for number in range(3):
+        await retrying_backlog(node, f"default/j{number}")
+    node.replica.subscribe(lambda changes: ended.append(len(changes.over)))
+    await asyncio.sleep(110)
+    async with node:
+        await until(lambda: len(node.state.waiting) == 3)
+    assert [count for count in ended if count] == [25, 25, 25]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"overlap": Overlap.QUEUE_ONE},
+        {"start_deadline_ms": 1_000},
+        {"misfire": Misfire.SKIP, "misfire_grace_ms": 1_000},
+    ],
+)
+def test_an_occurrence_that_replaces_no_run_cancels_none(monkeypatch, changes):
+    monkeypatch.setattr(fanout, "PART_RUNS", 10)
+
+    @virtual
+    async def play():
+        node = Node()
+        names = await retrying_backlog(node, **changes)
+        await asyncio.sleep(110)
+        async with node:
+            await until(lambda: node.state.ledger[JOB].count)
+        assert list(node.state.active.get(JOB, ())) == names
 
     play()

@@ -1,7 +1,8 @@
-"""Splits batches whose runs start many other runs when they end.
+"""Splits batches whose commands start or cancel many runs that they do not name.
 
-The size of a log entry bounds the work of applying it, except for the runs of dependants and
-subscriptions, which are created in the entry that ends a run.
+The size of a log entry bounds the work of applying it, with two exceptions. The runs of dependants
+and subscriptions are created in the entry that ends a run, and an occurrence under `cancel_running`
+cancels all active runs of its job.
 """
 
 from __future__ import annotations
@@ -10,30 +11,55 @@ from collections.abc import Iterator, Sequence
 
 from tocsin_node.core.batch import Fires, Group, Successes, size
 from tocsin_node.core.command import (
+    ApplyJobs,
     CancelRuns,
     Command,
     Complete,
     Expire,
     Fire,
     Lapse,
+    PauseJob,
     Release,
+    ReplanJob,
+    RequestKey,
+    ResumeJob,
+    SettleJob,
     SweepRuns,
+    UpdateJob,
 )
 from tocsin_node.core.model import AttemptOutcome, Overlap, namespace_of
+from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
-PART_RUNS = 1_000  # created by one part, unless a single command creates more
+PART_RUNS = 1_000  # created or cancelled by one part, unless a single command creates more
 FREE_RUNS = 4  # that any batch may create, plus one for each of its commands
 _ENDINGS = (Complete, Expire, Lapse, Release)
+_Deciding = Fire | SettleJob | UpdateJob | PauseJob | ResumeJob | ReplanJob
+_MAY_DECIDE = Fires | ApplyJobs | _Deciding
+_NO_REQUEST = RequestKey("", b"")
 
 Batch = Sequence[Command | Group]
 
 
 def is_heavy(state: State, batch: Batch) -> bool:
-    """Whether a batch may create more runs than its size accounts for."""
-    if not (state.dependants or state.subscriptions):
-        return False
-    return sum(_created(state, one) for one in batch) > FREE_RUNS + sum(map(size, batch))
+    """Whether a batch may change more runs than its size accounts for."""
+    work = sum(_work(state, one) for one in batch)
+    return work > FREE_RUNS and work > FREE_RUNS + sum(map(size, batch))
+
+
+def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRuns]:
+    """Cancellations to apply first, one per entry, where one command would cancel too many runs.
+
+    If the batch is then lost or rejected, its occurrences are still due and are decided again.
+    """
+    for one in batch:
+        if _by_cancel_running(state, one) <= PART_RUNS:
+            continue
+        jobs = [each.name for each in _deciding(one) if _cancels_running(state, each, now_ms)]
+        names = [name for job in jobs for name in state.active.get(job, ())]
+        while part := cancellable(state, names[:PART_RUNS]):
+            del names[: len(part)]
+            yield CancelRuns(_NO_REQUEST, part, REPLACED)
 
 
 def split(state: State, batch: Batch) -> Iterator[Batch]:
@@ -41,7 +67,7 @@ def split(state: State, batch: Batch) -> Iterator[Batch]:
     part: list[Command | Group] = []
     total = 0
     for one in _singles(batch):
-        count = _created(state, one)
+        count = _work(state, one)
         if part and total + count > PART_RUNS:
             yield part
             part, total = [], 0
@@ -68,6 +94,11 @@ def _singles(batch: Batch) -> Iterator[Command | Group]:
             yield one
 
 
+def _work(state: State, one: Command | Group) -> int:
+    created = _created(state, one) if state.dependants or state.subscriptions else 0
+    return created + (_by_cancel_running(state, one) if isinstance(one, _MAY_DECIDE) else 0)
+
+
 def _created(state: State, one: Command | Group) -> int:
     """An estimate of the runs that a command or group creates by ending attempts."""
     if isinstance(one, Successes):
@@ -77,17 +108,33 @@ def _created(state: State, one: Command | Group) -> int:
         return _followers(state, one.run, succeeded=succeeded)
     if isinstance(one, CancelRuns) or (isinstance(one, SweepRuns) and not one.retry):
         return sum(_dependants(state, run) for run in one.names)
-    if isinstance(one, Fire | Fires):
-        names = one.names if isinstance(one, Fires) else (one.name,)
-        return sum(_by_cancel_running(state, name) for name in names if name in state.dependants)
     return 0
 
 
-def _by_cancel_running(state: State, name: str) -> int:
-    job = state.jobs.get(name)
-    if job is None or job.template.overlap is not Overlap.CANCEL_RUNNING:
-        return 0
-    return len(state.active.get(name, ())) * len(state.dependants[name])
+def _deciding(one: Command | Group) -> Sequence[_Deciding]:
+    """The commands in a command or group that decide occurrences of an existing job."""
+    if isinstance(one, Fires):
+        return one.commands()
+    items = one.items if isinstance(one, ApplyJobs) else (one,)
+    return [item for item in items if isinstance(item, _Deciding) and item.decisions]
+
+
+def _by_cancel_running(state: State, one: Command | Group) -> int:
+    """An upper bound of the runs that its occurrences cancel, plus the dependants of those."""
+    names = one.names if isinstance(one, Fires) else [each.name for each in _deciding(one)]
+    return sum(
+        len(own.active) * (1 + len(state.dependants.get(own.name, ())))
+        for own in filter(None, map(state.run_indexes.get, names))
+        if own.active and state.jobs[own.name].template.overlap is Overlap.CANCEL_RUNNING
+    )
+
+
+def _cancels_running(state: State, command: _Deciding, now_ms: int) -> bool:
+    job = state.job(command.name)
+    seen = command.uid, command.version, command.mark_time_ms
+    if job is None or seen != (job.uid, job.version, job.mark_time_ms):
+        return False
+    return cancels_running(state, job, command.decisions, now_ms)
 
 
 def _dependants(state: State, run: str) -> int:

@@ -40,6 +40,7 @@ _ALLOW, _RUN = Overlap.ALLOW, Outcome.RUN
 _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
 USED_UP = "max_runs"  # why the ledger says SKIPPED of what came after the last run
+REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
 QUEUE_ALL_MAX = 100  # runs of one job that wait under `queue_all`; the last one covers the rest
 
 
@@ -167,7 +168,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=USED_UP)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=USED_UP)
         return 0
-    if spec.start_deadline_ms is not None and _starts_too_late(state, job, decision):
+    if spec.start_deadline_ms is not None and _starts_too_late(job, decision, state.time_ms):
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
@@ -203,9 +204,9 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     return _covered_count(decision) if prepared.behind else 1
 
 
-def _starts_too_late(state: State, job: Job, decision: Decision) -> bool:
+def _starts_too_late(job: Job, decision: Decision, now_ms: int) -> bool:
     deadline_ms = job.template.start_deadline_ms
-    return deadline_ms is not None and state.time_ms > decision.due_time_ms + deadline_ms
+    return deadline_ms is not None and now_ms > decision.due_time_ms + deadline_ms
 
 
 def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
@@ -225,8 +226,19 @@ def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
         return covering
     if policy is Overlap.CANCEL_RUNNING:
         for name in sorted(own.active):
-            runs.cancel(state, state.runs[name], "a newer run of its job is due")
+            runs.cancel(state, state.runs[name], REPLACED)
     return ""
+
+
+def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_ms: int) -> bool:
+    """Whether these decisions, applied at an instant, would cancel the job's active runs."""
+    spec, own = job.template, state.run_indexes.get(job.name)
+    if spec.overlap is not Overlap.CANCEL_RUNNING or own is None or job.used_up:
+        return False
+    return _covering(state, job, own) is None and any(
+        each.occurrence_ms is not None and not _starts_too_late(job, each, now_ms)
+        for each in decisions
+    )
 
 
 def _covering(state: State, job: Job, own: RunIndex) -> str | None:
