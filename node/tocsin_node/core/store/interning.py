@@ -14,17 +14,20 @@ from tocsin_node.core.model import JobSpec
 
 SHARED_MAX = 10_000  # definitions, and instants, of which every job has the same object
 
+_Labels = tuple[tuple[str, str], ...]
+
 
 class Interner:
     """Recently seen definitions and instants."""
 
-    __slots__ = ("_decoded", "_labels", "_parts", "_templates", "times")
+    __slots__ = ("_decoded", "_label_sets", "_labels", "_parts", "_templates", "times")
 
     def __init__(self) -> None:
         self._templates: dict[JobSpec, JobSpec] = {}
         self._decoded: dict[bytes, JobSpec] = {}  # the same definitions, by their encoding
         self._parts: dict[Any, Any] = {}  # field values of definitions
         self._labels: dict[tuple[str, str], tuple[str, str]] = {}
+        self._label_sets: dict[_Labels, _Labels] = {}
         self.times: dict[int, int] = {}  # snapshot.py fills it in bulk
 
     def template(self, spec: JobSpec) -> JobSpec:
@@ -41,10 +44,11 @@ class Interner:
 
     def _with_shared_parts(self, spec: JobSpec) -> JobSpec:
         """Definitions that differ still have most field values in common."""
-        for table in (self._parts, self._labels):
+        for table in (self._parts, self._labels, self._label_sets):
             if len(table) >= SHARED_MAX:
                 table.clear()
         share = self._parts.setdefault
+        labels = tuple(map(self._labels.setdefault, spec.labels, spec.labels))
         return replace(
             spec,
             handler=share(spec.handler, spec.handler),
@@ -55,7 +59,7 @@ class Interner:
             retry=share(spec.retry, spec.retry),
             lease_duration_ms=share(spec.lease_duration_ms, spec.lease_duration_ms),
             attempt_timeout_ms=share(spec.attempt_timeout_ms, spec.attempt_timeout_ms),
-            labels=tuple(map(self._labels.setdefault, spec.labels, spec.labels)),
+            labels=self._label_sets.setdefault(labels, labels),
         )
 
     def decoded(self, data: bytes) -> JobSpec:
