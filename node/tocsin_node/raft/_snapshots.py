@@ -135,7 +135,7 @@ class Snapshots:
         self._checkpoint = kept[0].at if kept else journal.first_index
         self._busy = False
         self._overdue = False  # a follower or the next checkpoint waits for this one
-        self._extra_after = 0.0  # the earliest time for another snapshot between checkpoints
+        self._failed_at: float | None = None  # when a snapshot could not be written or opened
         self._aside_count = 0  # what the thread does, and what waits for it
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()  # not complete yet
         self._put_off: tuple[Base, Captured] | None = None  # to be written once this node caught up
@@ -224,6 +224,7 @@ class Snapshots:
         except OSError as error:
             # Nothing is lost: the journal is whole, and the next checkpoint tries again.
             logger.error("%s: a snapshot could not be written: %s", self._id, error)
+            self._failed_at = self._core.now()
             return
         logger.info(
             "%s: snapshot at entry %d, %d bytes", self._id, snapshot.at, snapshot.size_bytes
@@ -323,19 +324,14 @@ class Snapshots:
 
         Returns:
             Whether it sent a message, which also tells the follower that its leader is alive.
-            If not, a snapshot has to be written first.
         """
         transfer, needed = self._transfers.get(node), self._journal.readable_after
         term = self._core.current_term()
         if transfer is None or transfer.term != term or transfer.snapshot.at < needed:
             self._drop(node)
-            newest = self.newest
-            if newest is None or newest.at < needed:
-                self._start_for(node)
+            transfer = self._begin_transfer(node)
+            if transfer is None:
                 return False
-            logger.info("%s: sending node %s the snapshot at %d", self._id, node, newest.at)
-            transfer = _Transfer(newest, self._store.open(newest), term)
-            transfer.progress_at = self._core.now()
             self._transfers[node] = transfer
         if self._core.now() - transfer.progress_at > RESEND_S:
             transfer.sent = transfer.confirmed
@@ -344,14 +340,31 @@ class Snapshots:
             self._send_chunk(node, transfer, b"")
         return True
 
-    def _start_for(self, node: Any) -> None:
-        """Takes a snapshot for a node whose next entries are unreadable or were never here."""
-        self._overdue = True
-        if not self._busy and self._core.now() >= self._extra_after:
-            self._extra_after = self._core.now() + RESEND_S
-            logger.warning("%s: node %s needs entries that this log cannot supply", self._id, node)
-            index = self._core.applied_index()
-            self._start(index, self._journal.term_at(index) or 0)
+    def _begin_transfer(self, node: Any) -> _Transfer | None:
+        """None until a snapshot that covers what the log cannot supply is written and opened."""
+        newest, now = self.newest, self._core.now()
+        if self._failed_at is not None:
+            if now >= self._failed_at + RESEND_S:
+                self._failed_at = None
+                self._journal.retry_reads()
+            return None
+        if newest is None or newest.at < self._journal.readable_after:
+            self._overdue = True
+            if not self._busy:
+                logger.warning("%s: the log lacks entries that node %s needs", self._id, node)
+                index = self._core.applied_index()
+                self._start(index, self._journal.term_at(index) or 0)
+            return None
+        try:
+            fd = self._store.open(newest)
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE):
+                raise  # This node stops, and another leader sends its own snapshot.
+            logger.error("%s: cannot send node %s a snapshot: %s", self._id, node, error)
+            self._failed_at = now
+            return None
+        logger.info("%s: sending node %s the snapshot at %d", self._id, node, newest.at)
+        return _Transfer(newest, fd, self._core.current_term(), progress_at=now)
 
     def _fill_window(self, node: Any, transfer: _Transfer) -> bool:
         sent = False

@@ -1,7 +1,9 @@
 """Applied entries leave memory, and are read back from the journal for followers that lag."""
 
+import errno
 import random
 import tracemalloc
+from unittest import mock
 
 import pytest
 
@@ -9,6 +11,7 @@ from tests.raft.storage.test_journal import entries, opened
 from tests.raft.test_snapshot import write
 from tocsin_node.raft.errors import EntryUnreadable
 from tocsin_node.raft.storage import eviction
+from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.journal import Base
 
 
@@ -101,10 +104,8 @@ def test_damage_is_reported_and_spares_unapplied_entries(tmp_path, evict_all, da
     journal.close()
 
 
-@pytest.mark.parametrize("damage", [None, *DAMAGES])
-async def test_a_follower_catches_up_from_the_only_other_node(
-    new_cluster, evict_all, caplog, damage
-):
+async def with_lagging_follower(new_cluster):
+    """A cluster of which only the leader runs, and the id of a node that missed ten writes."""
     cluster = new_cluster(3, segment_bytes=64 * 1024)
     await cluster.start()
     leader = await cluster.leader()
@@ -113,6 +114,14 @@ async def test_a_follower_catches_up_from_the_only_other_node(
     for number in range(10):
         await write(leader, range(number, number + 1), size=40_000)
     await cluster.stop(other)
+    return cluster, leader, late
+
+
+@pytest.mark.parametrize("damage", [None, *DAMAGES])
+async def test_a_follower_catches_up_from_the_only_other_node(
+    new_cluster, evict_all, caplog, damage
+):
+    cluster, leader, late = await with_lagging_follower(new_cluster)
     if damage:
         DAMAGES[damage](sorted(leader.engine._journal._folder.glob("*.seg"))[4])
     await cluster.start(late)
@@ -124,3 +133,20 @@ async def test_a_follower_catches_up_from_the_only_other_node(
     await write(await cluster.leader(), range(10, 11))
     assert not leader.fatal
     assert not member.fatal
+
+
+@pytest.mark.parametrize("failing", ["open", "write"])
+async def test_the_journal_is_read_again_if_no_snapshot_can_be_sent(
+    new_cluster, evict_all, monkeypatch, failing
+):
+    cluster, leader, late = await with_lagging_follower(new_cluster)
+    journal, error = leader.engine._journal, OSError(errno.EMFILE, "Too many open files")
+    disk, fallback = Disk(), mock.Mock(side_effect=error)
+    disk.open = mock.Mock(side_effect=error)
+    monkeypatch.setattr(journal, "_disk", disk)
+    monkeypatch.setattr(leader.engine._snapshots._store, failing, fallback)
+    await cluster.start(late)
+    await cluster.until(lambda: fallback.called)
+    del disk.open
+    assert not leader.fatal
+    await cluster.until(lambda: len(cluster.members[late].values) == 10)

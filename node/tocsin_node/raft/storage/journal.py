@@ -331,6 +331,10 @@ class Journal:
             if (position := index - self.first_index) > 0:
                 self._entries[position] = location, index, self._entries[position][2]
 
+    def retry_reads(self) -> None:
+        """Forgets failed reads, whose cause may have passed."""
+        self._unreadable_index = 0
+
     def compact(self, index: int) -> list[Path]:
         """Forgets entries below an index, which becomes the base.
 
