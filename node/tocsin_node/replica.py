@@ -362,6 +362,7 @@ class Replica:
         Raises as `execute`.
 
         Also Refused, and nothing is proposed, if not every member is known to understand them.
+        Whatever the outcome, the `fanout.cancellations` of its occurrences may have been applied.
         """
         needed = schema_needed if self.state.schema < SCHEMA else attrgetter("schema")
         newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)

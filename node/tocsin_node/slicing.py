@@ -26,9 +26,10 @@ class ElapsedClock(Protocol):
 class TimeSlice:
     """The time that one task may compute before it yields. Starts when it is created."""
 
-    def __init__(self, clock: ElapsedClock) -> None:
+    def __init__(self, clock: ElapsedClock, length_ms: int = 0) -> None:
         self._elapsed_ms = clock.elapsed_ms
-        self._end_ms = self._elapsed_ms() + SLICE_MS
+        self._length_ms = length_ms or SLICE_MS
+        self._end_ms = self._elapsed_ms() + self._length_ms
 
     def expired(self) -> bool:
         return self._elapsed_ms() >= self._end_ms
@@ -36,7 +37,7 @@ class TimeSlice:
     async def pause(self) -> None:
         """Lets other tasks run, then starts the next slice."""
         await self._yield()
-        self._end_ms = self._elapsed_ms() + SLICE_MS
+        self._end_ms = self._elapsed_ms() + self._length_ms
 
     async def pause_if_expired(self) -> None:
         if self.expired():

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.support.leader import ROUND_S, Node, WorkerStream, virtual
+from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, virtual
 from tocsin.v1 import worker_pb2
-from tocsin_node.core.model import Overlap, RunState
+from tocsin_node.core.model import After, Overlap, RunState
+from tocsin_node.core.rules import fanout
 
 APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
 
@@ -114,3 +115,31 @@ async def test_a_session_that_ends_does_not_take_merged_reports_with_it():
         assert await workers[1].succeed(leases[1]) == APPLIED
         assert workers[0].call.done()
         assert len(node.runs_in(RunState.SUCCEEDED)) == 2
+
+
+@virtual
+async def test_a_report_does_not_wait_for_the_dependants_of_another_workers_run(monkeypatch):
+    monkeypatch.setattr(fanout, "PART_RUNS", 5)
+    async with Node() as node:
+        workers, leases = await holding(node, 3)
+        for number in range(10):
+            await node.create(f"default/d{number}", handler="none", after=(After(JOB),))
+        await node.create("other/job", handler="other")
+        await node.trigger("other/job")
+        workers.append(node.worker(worker_id="other", handlers=["other"]))
+        await workers[3].greet()
+        leases.append((await workers[3].take())[0].lease)
+        await asyncio.gather(*map(WorkerStream.succeed, workers, leases))
+        assert node.run(leases[3].run).end_index < node.run(leases[1].run).end_index
+
+
+@virtual
+async def test_heartbeat_answers_do_not_queue_behind_incoming_frames(monkeypatch):
+    async with Node() as node:
+        workers = await greeted(node, 20)
+        # Each turn in the shared slice comes after the frames of all other sessions.
+        monkeypatch.setattr(node.service.time_slice, "admit", lambda: asyncio.sleep(0.1))
+        for worker in workers:
+            worker.beat()
+        acks = await asyncio.gather(*(w.next("heartbeat_ack", within_s=0.3) for w in workers))
+        assert [ack.seq for ack in acks] == [1] * 20

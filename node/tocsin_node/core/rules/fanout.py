@@ -43,14 +43,15 @@ Batch = Sequence[Command | Group]
 
 def is_heavy(state: State, batch: Batch) -> bool:
     """Whether a batch may change more runs than its size accounts for."""
-    work = sum(_work(state, one) for one in batch)
-    return work > FREE_RUNS and work > FREE_RUNS + sum(map(size, batch))
+    total = sum(work(state, one) for one in batch)
+    return total > FREE_RUNS and total > FREE_RUNS + sum(map(size, batch))
 
 
 def cancellations(state: State, batch: Batch, now_ms: int) -> Iterator[CancelRuns]:
     """Cancellations to apply first, one per entry, where one command would cancel too many runs.
 
-    If the batch is then lost or rejected, its occurrences are still due and are decided again.
+    They stand even if the batch is then lost or rejected. Its occurrences are still due, and are
+    decided again under the job's misfire policy and start deadline.
     """
     for one in batch:
         if _by_cancel_running(state, one) <= PART_RUNS:
@@ -67,7 +68,7 @@ def split(state: State, batch: Batch) -> Iterator[Batch]:
     part: list[Command | Group] = []
     total = 0
     for one in _singles(batch):
-        count = _work(state, one)
+        count = work(state, one)
         if part and total + count > PART_RUNS:
             yield part
             part, total = [], 0
@@ -94,7 +95,8 @@ def _singles(batch: Batch) -> Iterator[Command | Group]:
             yield one
 
 
-def _work(state: State, one: Command | Group) -> int:
+def work(state: State, one: Command | Group) -> int:
+    """An estimate of the runs that a command or group creates or cancels without naming them."""
     created = _created(state, one) if state.dependants or state.subscriptions else 0
     return created + (_by_cancel_running(state, one) if isinstance(one, _MAY_DECIDE) else 0)
 

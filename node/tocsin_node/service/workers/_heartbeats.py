@@ -12,7 +12,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
-from tocsin_node.slicing import SharedSlice
+from tocsin_node.slicing import SHARED_SLICE_MS, TimeSlice
 
 # The pause after a round grows with the fleet, whose heartbeats would otherwise start one each.
 SESSIONS_PER_PAUSE_MS = 10
@@ -42,13 +42,10 @@ class _Heard(NamedTuple):
 class Heartbeats:
     """The unanswered heartbeats of one node's sessions."""
 
-    def __init__(
-        self, replica: Replica, dispatcher: Dispatcher, leases: Leases, time_slice: SharedSlice
-    ) -> None:
+    def __init__(self, replica: Replica, dispatcher: Dispatcher, leases: Leases) -> None:
         self._replica = replica
         self._dispatcher = dispatcher
         self._leases = leases
-        self._time_slice = time_slice
         self._waiting: list[_Heard] = []
         self._task: asyncio.Task[None] | None = None
 
@@ -77,8 +74,10 @@ class Heartbeats:
             batch, self._waiting = self._waiting, []
             try:
                 await self._leases.confirm()
+                # As much time as all sessions have for reading, so that answers keep up.
+                time_slice = TimeSlice(self._replica.clock, SHARED_SLICE_MS)
                 for heard in batch:
-                    await self._time_slice.admit()
+                    await time_slice.pause_if_expired()
                     heard.sender.acknowledge(self._answer(heard), urgent=bool(heard.named))
             except RaftError as error:
                 # The workers count on nothing. They are redirected, or send further heartbeats.

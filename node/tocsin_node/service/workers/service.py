@@ -45,7 +45,7 @@ class WorkerService:
         self.time_slice = SharedSlice(replica.clock)  # for the frames of all sessions
         self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)
-        self.heartbeats = Heartbeats(replica, dispatcher, leases, self.time_slice)
+        self.heartbeats = Heartbeats(replica, dispatcher, leases)
 
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
