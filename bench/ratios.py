@@ -1,0 +1,67 @@
+"""CPU per run of several workloads, against the uniform herd of another version.
+
+The measurements take turns, and each figure is the median over the rounds. OTHER is a checkout in
+which `make venv` has run.
+
+    python -m bench.ratios OTHER [--jobs 30000] [--rounds 5] [--json]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import subprocess
+import sys
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from bench._cluster import report, surroundings
+from bench.mixed import run_once
+
+PYTHON = Path(".venv/bin/python")
+RATIOS = (("herd", "other_herd"), ("all", "other_herd"), ("sync", "uniform"))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n", maxsplit=1)[0])
+    parser.add_argument("other", type=Path, help="the checkout to compare with")
+    parser.add_argument("--jobs", type=int, default=30_000)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--json", action="store_true", help="one JSON line")
+    options = parser.parse_args()
+    if not (options.other / PYTHON).exists():
+        parser.error(f"{options.other / PYTHON} does not exist; run `make venv` in that checkout")
+    if min(options.jobs, options.rounds) < 1:
+        parser.error("counts must be at least 1")
+    found: dict[str, Any] = {"bench": "ratios", "jobs": options.jobs, **surroundings()}
+    rounds = [_round(options.other.resolve(), options.jobs) for _ in range(options.rounds)]
+    for name in rounds[0]:
+        fields = "runs_per_s", "cpu_us_per_run"
+        found[name] = {field: median(each[name][field] for each in rounds) for field in fields}
+    for name, base in RATIOS:
+        ratios = [each[name]["cpu_us_per_run"] / each[base]["cpu_us_per_run"] for each in rounds]
+        spread = {"median": median(ratios), "min": min(ratios), "max": max(ratios)}
+        found[f"{name}_to_{base}"] = {key: round(value, 2) for key, value in spread.items()}
+    report(found, as_json=options.json)
+
+
+def _round(other: Path, jobs: int) -> dict[str, Any]:
+    return {
+        "herd": _herd(Path(sys.executable), Path.cwd(), jobs),
+        "other_herd": _herd(other / PYTHON, other, jobs),
+        **{mix: run_once(f"--jobs={jobs}", f"--mix={mix}") for mix in ("all", "uniform", "sync")},
+    }
+
+
+def _herd(python: Path, checkout: Path, jobs: int) -> Any:
+    command = [str(python), "-m", "bench.herd", f"--jobs={jobs}", "--slots=5000", "--json"]
+    with subprocess.Popen(command, cwd=checkout, stdout=subprocess.PIPE, text=True) as done:
+        output, _ = done.communicate()  # survives Ctrl-C, as in `run_once`
+    if done.returncode:
+        raise RuntimeError(f"bench.herd failed in {checkout}: {output}")
+    return json.loads(output)
+
+
+if __name__ == "__main__":
+    main()
