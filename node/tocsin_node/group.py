@@ -71,6 +71,12 @@ class RaftGroup:
             self.engine.members.listeners.append(self._follow_voters)
         self.leases = Leases(self.replica)
         self.dispatcher = Dispatcher(self.replica, self.leases)
+        ticker = Ticker(
+            self.replica,
+            proposer=self.dispatcher,
+            may_plan_zones=lambda: self.fitness.may_plan_zones,
+        )
+        self.dispatcher.upcoming = ticker.backlog
         self.leadership = Leadership(
             self.replica,
             fitness=self.fitness,
@@ -79,11 +85,7 @@ class RaftGroup:
                 self.leases,
                 self.dispatcher,
                 Deadlines(self.replica),
-                Ticker(
-                    self.replica,
-                    proposer=self.dispatcher,
-                    may_plan_zones=lambda: self.fitness.may_plan_zones,
-                ),
+                ticker,
                 Watchdog(self.replica),
                 Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 JobCleaner(self.replica),

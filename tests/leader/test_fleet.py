@@ -8,6 +8,8 @@ from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import After, Overlap, RunState
 from tocsin_node.core.rules import fanout
+from tocsin_node.leader import ticker
+from tocsin_node.leader.dispatch import dispatcher, placement
 
 APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
 
@@ -143,3 +145,20 @@ async def test_heartbeat_answers_do_not_queue_behind_incoming_frames(monkeypatch
             worker.beat()
         acks = await asyncio.gather(*(w.next("heartbeat_ack", within_s=0.3) for w in workers))
         assert [ack.seq for ack in acks] == [1] * 20
+
+
+@pytest.mark.parametrize(("jobs", "first_frame"), [(8, 1), (100, 4)])
+def test_due_jobs_count_as_backlog_before_they_fire(monkeypatch, jobs, first_frame):
+    monkeypatch.setattr(placement, "BACKLOG_MIN", 50)
+    monkeypatch.setattr(dispatcher, "AHEAD_MAX", 0)
+    monkeypatch.setattr(ticker, "BATCH_MAX", 4)
+    monkeypatch.setattr(ticker, "BATCHES_IN_FLIGHT_MAX", 1)
+
+    @virtual
+    async def scenario():
+        async with Node() as node:
+            workers = await greeted(node, 10)
+            await asyncio.gather(*(node.create(f"a/j{n}", every_s=10) for n in range(jobs)))
+            assert len(await workers[0].take()) == first_frame
+
+    scenario()

@@ -203,6 +203,7 @@ class Node:
         self.leases = Leases(self.replica)
         self.dispatcher = Dispatcher(self.replica, self.leases)
         self.ticker = Ticker(self.replica, proposer=self.dispatcher)
+        self.dispatcher.upcoming = self.ticker.backlog
         self.watchdog = Watchdog(self.replica)
         self.wide = Wide(self.replica)
         self.deadlines = Deadlines(self.replica)

@@ -78,6 +78,10 @@ class Ticker(LeaderLoop):
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
 
+    def backlog(self) -> int:
+        """How many due jobs are queued to fire next."""
+        return len(self._backlog)
+
     def _on_start(self) -> None:
         """Begins to fire, each job from its mark."""
         self._backlog.clear()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 from tocsin_node.core.batch import Fires, Grants, Group, size
@@ -52,6 +52,7 @@ class Dispatcher(LeaderLoop):
         self.progress = self.holders.progress
         self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
         self._inherited: Iterator[str] | None = None  # runs of earlier terms, until all are placed
+        self.upcoming: Callable[[], int] = lambda: 0  # due jobs that have not fired yet
         self.begun_ms = 0  # when this leader began, on the clock that only elapses
         replica.subscribe(self._on_changes)
 
@@ -132,7 +133,7 @@ class Dispatcher(LeaderLoop):
             placement.recheck_all()  # a lease may have ended before its holder was known
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
-            if batches := placement.pick(self.sessions):
+            if batches := placement.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
             if placement.has_work():
                 await time_slice.pause()

@@ -33,7 +33,7 @@ from tocsin_node.leader.dispatch.ready import (
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.leader.loop import SLEEP_MS_MAX
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
 BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
 SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, and at least one
@@ -41,6 +41,8 @@ SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, an
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
 BACKLOG_TURN_RUNS = 20  # of one namespace, and at least of one session
+# A large fleet fills each turn of the event loop with frames. Picking needs as much time.
+SESSIONS_PER_MS = 10
 
 
 @dataclass(slots=True, eq=False)
@@ -249,8 +251,12 @@ class Placement:
 
     # -- picking -----------------------------------------------------------------------------------
 
-    def pick(self, sessions: Sessions) -> list[Batch]:
-        """Chooses runs for one proposal. Sessions take turns, the least loaded first."""
+    def pick(self, sessions: Sessions, upcoming: int) -> list[Batch]:
+        """Chooses runs for one proposal. Sessions take turns, the least loaded first.
+
+        Args:
+            upcoming: how many more runs are about to be created. They count as backlog.
+        """
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
         turns = []
@@ -260,10 +266,11 @@ class Placement:
             else:
                 turns.append((offer in last, found, offer))
         heapify(turns)
-        backlog = len(ready) >= BACKLOG_MIN
+        backlog = len(ready) + upcoming >= BACKLOG_MIN
         share = BACKLOG_SESSION_SHARE if backlog else SESSION_SHARE
         turn_runs = BACKLOG_TURN_RUNS if backlog else 1
-        time_slice, left = TimeSlice(self._replica.clock), BATCH_MAX
+        slice_ms = min(max(SLICE_MS, len(sessions) // SESSIONS_PER_MS), SHARED_SLICE_MS)
+        time_slice, left = TimeSlice(self._replica.clock, slice_ms), BATCH_MAX
         while turns and left:
             _, (_, _, session), offer = turns[0]
             batch = batches.get(session) or Batch(session)
