@@ -4,12 +4,13 @@ import asyncio
 
 import pytest
 
-from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, virtual
+from tests.support.leader import JOB, ROUND_S, Node, WorkerStream, freeze, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import After, Overlap, RunState
 from tocsin_node.core.rules import fanout
 from tocsin_node.leader import ticker
 from tocsin_node.leader.dispatch import dispatcher, placement
+from tocsin_node.service.workers import stream
 
 APPLIED, FENCED = worker_pb2.COMPLETION_OUTCOME_APPLIED, worker_pb2.COMPLETION_OUTCOME_FENCED
 
@@ -162,3 +163,26 @@ def test_due_jobs_count_as_backlog_before_they_fire(monkeypatch, jobs, first_fra
             assert len(await workers[0].take()) == first_frame
 
     scenario()
+
+
+@virtual
+async def test_assignments_to_many_workers_are_sent_in_slices(monkeypatch):
+    async with Node() as node:
+        await node.create(overlap=Overlap.ALLOW)
+        for _ in range(150):
+            await node.trigger()
+        workers = [node.worker(worker_id=f"w{number}", slots=1) for number in range(100)]
+        put, this_turn, counts = stream.put_assignments, [], []
+
+        def slow_put(*arguments, **options):
+            freeze(0.002)
+            this_turn.append(None)
+            counts.append(len(this_turn))
+            asyncio.get_running_loop().call_soon(this_turn.clear)
+            return put(*arguments, **options)
+
+        monkeypatch.setattr(stream, "put_assignments", slow_put)
+        await asyncio.gather(*(worker.greet() for worker in workers))
+        await asyncio.sleep(1)
+        assert len(counts) == len(node.state.leases) == 100
+        assert max(counts) <= 11

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
@@ -31,7 +32,7 @@ from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.slicing import SharedSlice, TimeSlice
 
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 AHEAD_MAX = 50  # jobs that fire together, up to which their runs are granted in the same entry
@@ -48,6 +49,7 @@ class Dispatcher(LeaderLoop):
         self._replica = replica
         self._leases = leases
         self._placement = Placement(replica)
+        self._assigning = SharedSlice(replica.clock)  # one entry can hold grants to thousands
         self.holders = Holders(replica)
         self.progress = self.holders.progress
         self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
@@ -160,9 +162,15 @@ class Dispatcher(LeaderLoop):
 
     async def _grant(self, placement: Placement, batches: list[Batch]) -> None:
         """Proposes grants; those that were applied go to their workers, the others back."""
-        results: list[Result] | None = None
+        unsettled = deque(batches)
         try:
-            results = await self._replica.execute_many(_grants(batches))
+            results = iter(await self._replica.execute_many(_grants(batches)))
+            while unsettled:
+                await self._assigning.admit()
+                # In one step, or the session's slots would look free in between.
+                batch = [unsettled.popleft()]
+                self._settle(placement, batch)
+                self._assign_all(batch, results)
         except RaftError as error:
             # If they are applied after all, their leases are never acknowledged and soon released.
             log.info(
@@ -172,9 +180,7 @@ class Dispatcher(LeaderLoop):
             )
             await asyncio.sleep(RETRY_MS / 1_000)
         finally:
-            self._settle(placement, batches)
-        if results is not None:
-            self._assign_all(batches, results)
+            self._settle(placement, unsettled)
 
     async def execute_many(
         self,
