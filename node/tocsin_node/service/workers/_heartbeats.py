@@ -50,7 +50,10 @@ class Heartbeats:
         self._task: asyncio.Task[None] | None = None
 
     def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
-        """Renews at once, since too long is safe. The worker is told after the next round."""
+        """Renews the leases now, and acknowledges them once leadership is confirmed.
+
+        An unconfirmed renewal is safe: it can only delay an expiry.
+        """
         items, progress = heartbeat.items[:], self._dispatcher.progress
         leases = [item.lease for item in items]
         named = [(lease.run, lease.fencing_token) for lease in leases]
