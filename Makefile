@@ -10,7 +10,7 @@ PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up test test-fast test-system test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        docs check-docs proto proto-released bench bench-peers chaos clean
+        docs check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -88,9 +88,6 @@ check-oldest: .venv/.installed .tools/oldest/.installed
 
 proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## generate the stubs again
 	scripts/generate_stubs.sh client
-
-proto-released: .venv/.installed ## with a release: note what later protos may only add to
-	$(BIN)/python scripts/save_released_protos.py tests/data/released.binpb
 
 bench: .venv/.installed ## measure a cluster and print the table: ten minutes; FULL=1: full sizes
 	$(BIN)/python -m bench $(if $(FULL),--full)

@@ -1,15 +1,17 @@
-"""Writes tests/data/release-0.1.0 with the released code: python -m scripts.save_release_fixtures
+"""Records a release's fixtures: python -m scripts.save_release_fixtures VERSION [interface] [data]
 
-Run it only to extend the fixtures. It takes the source from git, never from the working tree.
+Run it for a new release, or to extend the fixtures. It takes the source from git, never from the
+working tree.
 """
 
 import json
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
 from tests.release.single_node import metrics_after_use, single_node
-from tests.support.released import DATA, ROOT, extract, python
+from tests.support.released import RELEASES, ROOT, Release, extract, python
 
 
 def lines(value: Any, depth: int = 3) -> str:
@@ -22,20 +24,34 @@ def lines(value: Any, depth: int = 3) -> str:
     return json.dumps(value)
 
 
-def main(folder: Path) -> None:
-    released = extract(folder)
-    with single_node(folder / "writer") as cluster:
-        content = python(
-            released, ROOT / "scripts/write_release_data.py", cluster.scratch.config, DATA
-        )
-    (DATA / "content.json").write_text(lines(json.loads(content)) + "\n")
+def save_interface(release: Release, released: dict[str, str], folder: Path) -> None:
+    data = release.data
     interface = json.loads(
-        python(released, ROOT / "tests/release/interface.py", DATA / "cluster.yaml")
+        python(released, ROOT / "tests/release/interface.py", data / "cluster.yaml")
     )
-    interface["metrics"] = metrics_after_use(folder / "metrics", released)
-    (DATA / "interface.json").write_text(lines(interface, 2) + "\n")
+    interface["metrics"] = metrics_after_use(folder, released)
+    (data / "interface.json").write_text(lines(interface, 2) + "\n")
+    python(released, ROOT / "scripts/save_released_protos.py", data / "protos.binpb")
+
+
+def save_data(release: Release, released: dict[str, str], folder: Path) -> None:
+    with single_node(folder) as cluster:
+        content = python(
+            released, ROOT / "scripts/write_release_data.py", cluster.scratch.config, release.data
+        )
+    (release.data / "content.json").write_text(lines(json.loads(content)) + "\n")
+
+
+PARTS = {"interface": save_interface, "data": save_data}
+
+
+def main(version: str, *parts: str) -> None:
+    (release,) = (each for each in RELEASES if each.version == version)
+    with tempfile.TemporaryDirectory() as temporary:
+        released = extract(Path(temporary), release.commit)
+        for part in parts or PARTS:
+            PARTS[part](release, released, Path(temporary, part))
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as temporary:
-        main(Path(temporary))
+    main(*sys.argv[1:])

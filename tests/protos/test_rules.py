@@ -2,8 +2,7 @@
 
 The rules are those that Buf calls STANDARD, and those of docs: times are Timestamp and Duration,
 each call has a request and a response of its own, and every field says what it is. The second part
-compares with tests/data/released.binpb, the descriptors of the last release; `make proto-released`
-writes it when a release is tagged.
+compares with the descriptors of each release, which are in tests/data.
 """
 
 from __future__ import annotations
@@ -22,9 +21,10 @@ from google.protobuf.descriptor import (
 )
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
+from tests.support.released import Release, each_release
+
 ROOT = Path(__file__).resolve().parents[2]
 PROTOS = sorted((ROOT / "proto" / "tocsin" / "v1").glob("*.proto"))
-RELEASED = ROOT / "tests" / "data" / "released.binpb"
 
 NUMBERS = (FieldDescriptor.TYPE_INT32, FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_DOUBLE)
 PASCAL = re.compile(r"(?:[A-Z][a-z0-9]*)+")
@@ -139,8 +139,9 @@ def test_every_call_and_every_field_says_what_it_is(path: Path) -> None:
 # ---- what was released
 
 
-def test_nothing_that_was_released_is_gone_or_means_something_else() -> None:
-    released = FileDescriptorSet.FromString(RELEASED.read_bytes())
+@each_release
+def test_nothing_that_was_released_is_gone_or_means_something_else(release: Release) -> None:
+    released = FileDescriptorSet.FromString((release.data / "protos.binpb").read_bytes())
     today: dict[str, FileDescriptorProto] = {}
     for file in files():
         proto = FileDescriptorProto()

@@ -21,6 +21,8 @@ import tocsin
 from tocsin.cli import cli
 from tocsin_node import config
 
+BARE_NODE = '{id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7201"}'
+SECTIONS = ("raft", "scheduler", "leases", "retry", "limits", "log", "web")
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 PROTOCOLS = {
     f"__{name}__"
@@ -158,14 +160,18 @@ def cli_interface(command=cli, path="tocsin"):
 def config_interface(file):
     """Describes each key by the value read from the file and by its default."""
     full = config.load(file, {})
-    bare = config.parse(file.read_text().partition("\nraft:")[0], path=file, env={})
+    head = f"version: 1\ncluster_id: bare\ndata_dir: data\nnodes: [{BARE_NODE}]"
+    bare = config.parse(head, path=file, env={})
     found = {
         "cluster_id": {"value": full.cluster_id},
         "data_dir": {"value": str(full.data_dir.relative_to(file.parent))},
     }
-    for key, value in full.nodes[0].model_dump(by_alias=True).items():
-        found[f"nodes.{key}"] = {"value": value}
-    for section in ("raft", "scheduler", "leases", "retry", "limits", "log"):
+    for node in reversed(full.nodes):  # The first node that sets a key gives its value.
+        for key, value in node.model_dump(by_alias=True, exclude_none=True).items():
+            found[f"nodes.{key}"] = {"value": value}
+    if getattr(full, "auth", None):
+        found["auth.admins"] = {"value": list(full.auth.admins)}
+    for section in filter(lambda name: hasattr(full, name), SECTIONS):
         values, defaults = (
             getattr(each, section).model_dump(mode="json", by_alias=True) for each in (full, bare)
         )

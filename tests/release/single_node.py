@@ -9,7 +9,7 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.cluster import PATIENCE_S, Cluster
-from tests.support.released import DATA, python
+from tests.support.released import V0_1, python
 from tocsin_node import config
 from tocsin_node.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
@@ -21,7 +21,7 @@ USER_PROGRAM = Path(__file__).with_name("user_program.py")
 def single_node(folder):
     """The cluster, not yet started. Its certificates are created at the first start."""
     scratch, ports = Scratch(folder, ["n1"], None), free_ports(3)
-    text = (DATA / "cluster.yaml").read_text().replace("  certs: certificates\n", "")
+    text = (V0_1.data / "cluster.yaml").read_text().replace("  certs: certificates\n", "")
     scratch.config.write_text(re.sub(r":7\d01", lambda _: f":{ports.pop()}", text))
     try:
         yield Cluster(scratch)

@@ -7,7 +7,7 @@ import pytest
 from tests.release.single_node import single_node
 from tests.release.test_stored_data import final_column
 from tests.support.deployment import Deployment
-from tests.support.released import DATA, python
+from tests.support.released import V0_1, python
 from tocsin import Job
 from tocsin_node import certs, config, provision
 
@@ -51,7 +51,7 @@ async def test_the_release_fixture_keeps_its_jobs_and_settings(tmp_path):
     columns = (final_column("jobs", field) for field in ("name", "uid", "deleted"))
     expected = {name: uid for name, uid, deleted in zip(*columns, strict=True) if not deleted}
     with single_node(tmp_path) as old:
-        shutil.copytree(DATA / "data", tmp_path / "data")
+        shutil.copytree(V0_1.data / "data", tmp_path / "data")
         cluster = move(old.scratch)
         async with cluster.client() as client:
             found = {
@@ -67,7 +67,7 @@ async def test_the_release_fixture_keeps_its_jobs_and_settings(tmp_path):
 
 
 def test_released_certificates_serve_the_api_once_renewed(tmp_path, released):
-    python(released, "-m", "tocsin", "-c", DATA / "cluster.yaml", "certs", "create", tmp_path)
+    python(released, "-m", "tocsin", "-c", V0_1.data / "cluster.yaml", "certs", "create", tmp_path)
     files, name = certs.node_files(tmp_path, "n1"), certs.NodeName("fixture", "n1")
     old = certs.load(files, name, for_api=False)
     with pytest.raises(certs.CertificateError, match="tocsin certs renew"):

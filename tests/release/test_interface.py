@@ -1,4 +1,4 @@
-"""Programs, scripts, dashboards and cluster files written for release 0.1.0 keep working."""
+"""Programs, scripts, dashboards and cluster files written for a release keep working."""
 
 import json
 
@@ -13,37 +13,47 @@ from tests.release.interface import (
     python_interface,
 )
 from tests.release.single_node import metrics_after_use
-from tests.support.released import DATA
-
-RELEASED = json.loads((DATA / "interface.json").read_text())
+from tests.support.released import RELEASES, each_release
 
 
-def assert_compatible(part, current):
-    found = breaks(RELEASED[part], current)
+def recorded(release, part):
+    return json.loads((release.data / "interface.json").read_text())[part]
+
+
+def assert_compatible(release, part, current):
+    found = breaks(recorded(release, part), current)
     assert not found, "\n".join(found)
 
 
-def test_python_names_and_signatures_are_compatible():
-    names = [name for name in RELEASED["python"] if "." not in name.partition(":")[2]]
-    assert_compatible("python", python_interface(names))
+@each_release
+def test_python_names_and_signatures_are_compatible(release):
+    names = [name for name in recorded(release, "python") if "." not in name.partition(":")[2]]
+    assert_compatible(release, "python", python_interface(names))
 
 
-def test_commands_and_flags_are_compatible():
-    assert_compatible("cli", cli_interface())
+@each_release
+def test_commands_and_flags_are_compatible(release):
+    assert_compatible(release, "cli", cli_interface())
 
 
-def test_config_keys_keep_their_meaning_and_defaults():
-    assert_compatible("config", config_interface(DATA / "cluster.yaml"))
+@each_release
+def test_config_keys_keep_their_meaning_and_defaults(release):
+    assert_compatible(release, "config", config_interface(release.data / "cluster.yaml"))
 
 
-def test_the_cluster_file_sets_every_released_key():
+@each_release
+def test_the_cluster_file_sets_every_released_key(release):
     assert [
-        key for key, each in RELEASED["config"].items() if each["value"] == each.get("default")
+        key
+        for key, each in recorded(release, "config").items()
+        if each["value"] == each.get("default")
     ] == []
 
 
 def test_a_released_program_runs_and_metrics_keep_their_names_types_and_labels(tmp_path):
-    assert_compatible("metrics", metrics_after_use(tmp_path, {}))
+    metrics = metrics_after_use(tmp_path, {})
+    for release in RELEASES:
+        assert_compatible(release, "metrics", metrics)
 
 
 @pytest.mark.tocsin_cluster(nodes=1, now="2026-11-29T06:59:58Z", patience=30)

@@ -13,14 +13,14 @@ import pytest
 
 from tests.release.single_node import single_node
 from tests.support.raft import FAST_ALONE, until
-from tests.support.released import DATA
+from tests.support.released import V0_1
 from tocsin_node import config
 from tocsin_node.clock import ClusterClock, HostClock
 from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.replica import Replica
 
-CONTENT = json.loads((DATA / "content.json").read_text())
+CONTENT = json.loads((V0_1.data / "content.json").read_text())
 FORMATS = CONTENT["formats"]
 # (released type, released field) -> current name, for a field renamed without a change of meaning.
 RENAMED_FIELDS = {}
@@ -81,9 +81,9 @@ def cluster(tmp_path):
 
 def install(cluster, source):
     if source == "folder":
-        shutil.copytree(DATA / "data", cluster.scratch.folder / "data")
+        shutil.copytree(V0_1.data / "data", cluster.scratch.folder / "data")
     else:
-        done = cluster.tocsin("restore", str(DATA / "backup.snapshot"))
+        done = cluster.tocsin("restore", str(V0_1.data / "backup.snapshot"))
         assert done.returncode == 0, done.stderr
 
 
@@ -102,7 +102,7 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value():
 
 def test_the_journal_covers_every_record_type():
     types = set()
-    for segment in (DATA / "data/n1/journal").glob("[0-9]*"):
+    for segment in (V0_1.data / "data/n1/journal").glob("[0-9]*"):
         data = segment.read_bytes()
         while any(data[:32]):  # a 32-byte header holds the payload length at 8 and the type at 12
             types.add(data[12])
@@ -125,7 +125,7 @@ def test_records_keep_their_tags_and_field_order():
 
 
 def test_the_snapshot_loads_whole(cluster):
-    (file,) = (DATA / "data/n1/snapshots").iterdir()
+    (file,) = (V0_1.data / "data/n1/snapshots").iterdir()
     store, replica = SnapshotStore(file.parent, cluster_id="fixture"), new_replica(cluster)
     replica.restore(store.read(store.inspect(file)))()
     assert_content(replica, CONTENT["snapshot"])

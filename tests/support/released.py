@@ -1,4 +1,4 @@
-"""Runs the code of the last release beside the current code, in real processes.
+"""Runs the code of a release beside the current code, in real processes.
 
 The released source comes from the git history and runs on the current environment's libraries.
 """
@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -16,13 +17,32 @@ import pytest
 from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
 from tocsin_node.verify.scratch import Scratch
 
-COMMIT = "c8614070f211b886fa8baa144a2fecbe940f0792"
 ROOT = Path(__file__).parents[2]
-DATA = ROOT / "tests" / "data" / "release-0.1.0"
 SMALL_LOG = SETTINGS.replace("raft: {", "raft: {snapshot_every: 1MiB, ")
 
 
-def extract(folder: Path, commit: str = COMMIT) -> dict[str, str]:
+@dataclass(frozen=True)
+class Release:
+    version: str
+    commit: str
+    schema: int
+
+    @property
+    def data(self) -> Path:
+        """The folder of its fixtures."""
+        return ROOT / "tests" / "data" / f"release-{self.version}"
+
+    def __str__(self) -> str:
+        return self.version
+
+
+V0_1 = Release("0.1.0", "c8614070f211b886fa8baa144a2fecbe940f0792", schema=4)
+V0_2 = Release("0.2.0", "3cf7a697ca66ba20228cac682f99a921c9c429c8", schema=5)
+RELEASES = (V0_1, V0_2)
+each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
+
+
+def extract(folder: Path, commit: str) -> dict[str, str]:
     """Unpacks a commit's source and returns the environment variables that make Python import it.
 
     Skips the test if the commit is unavailable, or fails it under CI=true.
@@ -72,7 +92,7 @@ class MixedCluster(Cluster):
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """Environment variables under which a Python process imports the released code."""
-    return extract(tmp_path_factory.mktemp("released"))
+    return extract(tmp_path_factory.mktemp("released"), V0_1.commit)
 
 
 @pytest.fixture
