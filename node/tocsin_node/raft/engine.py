@@ -1,10 +1,11 @@
 """One Raft group of one node: proposals in, results of applied entries out, on the node's event
 loop.
 
-Owns deadlines, rounds, and the data folder; group commit is in _proposals.py, how leadership is
-given away in _leader_transfer.py, and full disks in storage/disk_monitor.py. Refuses to forward
-(NotLeader says whom to ask), to guess (OutcomeUnknown is an outcome of its own), to interpret
-commands (bytes), and to go on after an exception in the apply step or a failed sync.
+Owns deadlines and rounds. Opening the data folder is in _storage.py, group commit in _proposals.py,
+leadership transfer in _leader_transfer.py, and full disks in storage/disk_monitor.py.
+
+It does not forward (NotLeader names the leader), guess an unknown outcome or interpret commands. It
+stops after an exception in the apply step or a failed sync.
 """
 
 from __future__ import annotations
@@ -14,9 +15,7 @@ import contextlib
 import hashlib
 import logging
 import ssl
-import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -34,6 +33,7 @@ from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
 from tocsin_node.raft._rollback import RollbackGuard
 from tocsin_node.raft._snapshots import Snapshots
+from tocsin_node.raft._storage import Storage
 from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
 from tocsin_node.raft.errors import (
     OPERATOR_ERRORS,
@@ -68,8 +68,7 @@ from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.disk_monitor import DiskCare
 from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
-from tocsin_node.raft.storage.reserve import DiskReserve
-from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotStore
+from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks
 from tocsin_node.raft.storage.syncer import ProcessSyncer, Syncer
 from tocsin_node.raft.transport import (
     Identity,
@@ -121,9 +120,6 @@ DISK_CHECK_S = 1.0
 # How often a node that is behind what is committed says how far it is.
 CATCH_UP_SAY_S = 2.0
 CATCH_UP_ENTRIES = 10_000
-SWITCH_INTERVAL_S = 0.0005
-# After so many bytes of a snapshot, its reader says how far it is.
-PROGRESS_BYTES = 64 * 1024 * 1024
 # A link on which nothing comes for so long, and for four elections, is given up.
 SILENCE_S = 4.0
 
@@ -197,7 +193,9 @@ class Engine:
         self._id = node_id
         self._cluster_id = cluster_id
         self.members = Members.from_addresses(node_id, peers, listed)
-        self._data_dir = data_dir
+        self._storage = Storage(
+            data_dir, cluster_id, node_id, options, snapshot, first_index, rejoin, disk, new_syncer
+        )
         self._apply = apply
         self._stamp = stamp
         self._options = options
@@ -205,12 +203,7 @@ class Engine:
         self._tls = tls
         self._fit = fit
         self._clock = clock
-        self._hooks = snapshot
-        self._first_index = first_index
         self._schema = schema
-        self._rejoin = rejoin
-        self._disk = disk
-        self._new_syncer = new_syncer
         self._new_links = new_links
 
         self._syncer: Syncer | None = None
@@ -220,7 +213,6 @@ class Engine:
         self._handover: Handover | None = None
         self._membership: MembershipChanges | None = None
         self._snapshots: Snapshots | None = None
-        self._worker: ThreadPoolExecutor | None = None
         self._folder: DataDir | None = None
         self._journal: Journal | None = None
         self._guard: RollbackGuard | None = None
@@ -263,47 +255,20 @@ class Engine:
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._proposals = Proposals(self._options, self._loop, self._kick)
-        if self._rejoin and self.members.alone and not self._options.can_grow:
+        if self._storage.rejoin and self.members.alone and not self._options.can_grow:
             raise StartRefused(
                 f"node {self._id} is the only node and cannot rejoin; use tocsin restore"
             )
-        self._folder = DataDir.claim(
-            self._data_dir,
-            cluster_id=self._cluster_id,
-            node_id=self._id,
-            members=self.members.founding.voters,
-            rejoin=self._rejoin,
-            first_index=self._first_index,
-        )
+        storage = self._storage
+        self._folder = storage.claim(self.members.founding.voters)
         try:
-            reserve = DiskReserve(
-                self._data_dir,
-                disk=self._disk,
-                reserve_bytes=self._options.disk_reserve_bytes,
-                margin_bytes=self._options.disk_margin_bytes,
-            )
-            reserve.check()
-            self._syncer = self._new_syncer()
-            store = SnapshotStore(
-                self._folder.snapshots_path, cluster_id=self._cluster_id, disk=self._disk
-            )
-            kept = await self._restore(store)
-            self._journal = Journal.open(
-                self._folder.journal_path,
-                segment_bytes=self._options.segment_bytes,
-                disk=self._disk,
-                syncer=self._syncer,
-                snapshot=kept[0].base if kept else None,
-                # Who rejoins is sent what it lacks, wherever the log of the others starts.
-                first_index=FIRST_INDEX if self._folder.rejoining else self._first_index,
-            )
-            self._expect_journal(self._folder)
+            self._journal, self._syncer, kept = await storage.open(self._folder)
             self._guard = RollbackGuard(self._id, self._folder, self._journal)
             configurations = ConfigurationLog(self.members, self._journal, self.forbid_downgrade)
             configurations.load(kept[0] if kept else None)
             self._disk_care = DiskCare(
                 self._id,
-                reserve=reserve,
+                reserve=storage.reserve,
                 journal=self._journal,
                 kick=self._kick,
                 on_stuck=self._on_disk_stuck,
@@ -334,7 +299,7 @@ class Engine:
                 clock=self._clock,
                 rejoining=self._folder.rejoining,
             )
-            self._snapshots = self._start_snapshots(store, kept)
+            self._snapshots = self._start_snapshots(self._core, self._journal, kept)
             self._handover = Handover(
                 self,
                 core=self._core,
@@ -506,12 +471,8 @@ class Engine:
 
     def forbid_downgrade(self) -> None:
         """Marks the data folder as unusable for release 0.1.0. Raises JournalFailed."""
-        if self._folder is None:
-            return
-        try:
-            self._folder.forbid_downgrade()
-        except OSError as error:
-            raise JournalFailed(f"data folder {self._data_dir}: {error}") from error
+        if self._folder is not None:
+            self._storage.record(self._folder.forbid_downgrade)
 
     # What this node knows.
 
@@ -610,69 +571,31 @@ class Engine:
             tuple(sorted(self.members.founding.voters)),
         )
 
-    def _expect_journal(self, folder: DataDir) -> None:
-        try:
-            folder.expect_journal()
-        except OSError as error:
-            raise JournalFailed(f"data folder {self._data_dir}: {error}") from error
-
     def _on_admitted(self) -> None:
         """This node has its vote again, durably; whoever links to it from now on hears so."""
         if self._folder is None or self._transport is None:
             return
-        try:
-            self._folder.end_rejoin()
-        except OSError as error:
-            raise JournalFailed(f"data folder {self._data_dir}: {error}") from error
+        self._storage.record(self._folder.end_rejoin)
         self._transport.introduce_as(self._identity(self._folder))
 
-    async def _restore(self, store: SnapshotStore) -> list[Snapshot]:
-        """Takes the newest snapshot that is whole into use; it comes first in what is returned."""
-        # A thread that encodes or decodes must not keep the loop waiting for its turn.
-        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
-        self._worker = ThreadPoolExecutor(1, thread_name_prefix=f"snapshot-{self._id}")
-        hooks = self._hooks
-        if hooks is None:
-            return []
-        damage: SnapshotDamaged | None = None
-        kept = await self._loop.run_in_executor(self._worker, store.load)
-        for position, snapshot in enumerate(kept):
-            logger.info(
-                "%s: reading the snapshot at entry %d, %d bytes",
-                self._id, snapshot.at, snapshot.size_bytes,
-            )  # fmt: skip
-            chunks = _with_progress(self._id, snapshot, store.read(snapshot))
-            try:
-                use = await self._loop.run_in_executor(self._worker, hooks.restore, chunks)
-            except SnapshotDamaged as error:
-                logger.error("%s; trying an older snapshot", error)
-                damage = damage or error
-            except msgspec.DecodeError as error:  # its bytes are as another release wrote them
-                raise StartRefused(f"snapshot {snapshot.path} cannot be read: {error}") from error
-            else:
-                use()
-                return kept[position:]
-        if damage is not None:
-            raise damage
-        return []
-
-    def _start_snapshots(self, store: SnapshotStore, kept: list[Snapshot]) -> Snapshots | None:
-        core, journal = self._core, self._journal
-        if self._hooks is None or core is None or journal is None:
+    def _start_snapshots(
+        self, core: RaftCore, journal: Journal, kept: list[Snapshot]
+    ) -> Snapshots | None:
+        if self._storage.hooks is None:
             return None
         snapshots = Snapshots(
             core=core,
             node_id=self._id,
             members=self.members,
             configurations=core.configurations,
-            store=store,
+            store=self._storage.snapshots,
             kept=kept,
             journal=journal,
-            disk=self._disk,
-            hooks=self._hooks,
+            disk=self._storage.disk,
+            hooks=self._storage.hooks,
             every_entries=self._options.snapshot_every_entries,
             every_bytes=self._options.snapshot_every_bytes,
-            run=lambda function: self._loop.run_in_executor(self._worker, function),
+            run=self._storage.run,
             on_fatal=self._fail,
             on_progress=self._on_progress,
         )
@@ -1038,19 +961,12 @@ class Engine:
             self._membership.close()
         if self._snapshots is not None:
             self._snapshots.close()
-        if self._worker is not None:
-            # What it does ends at its next chunk; the folder is not let go of before.
-            self._worker.shutdown()
+        self._storage.join_worker()
         if self._disk_care is not None:
             self._disk_care.close()
         if self._guard is not None:
             self._guard.close()
-        if self._journal is not None:
-            self._journal.close()
-        if self._syncer is not None:
-            self._syncer.close()
-        if self._folder is not None:
-            self._folder.release()
+        self._storage.close()
 
 
 class _CoreHooks:
@@ -1064,14 +980,3 @@ class _CoreHooks:
         self.send_snapshot = engine._send_snapshot
         self.on_progress = engine._on_progress
         self.on_admitted = engine._on_admitted
-
-
-def _with_progress(node_id: str, snapshot: Snapshot, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    read = said = 0
-    for chunk in chunks:
-        yield chunk
-        read += len(chunk)
-        if read - said >= PROGRESS_BYTES:
-            said = read
-            percent = 100 * read // snapshot.size_bytes
-            logger.info("%s: read %d %% of the snapshot", node_id, percent)

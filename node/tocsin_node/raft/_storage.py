@@ -1,0 +1,148 @@
+"""Opens a node's storage: claims the data folder, restores a snapshot and reads the journal."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from tocsin_node.raft.errors import JournalFailed, SnapshotDamaged, StartRefused
+from tocsin_node.raft.options import RaftOptions
+from tocsin_node.raft.storage.datadir import DataDir
+from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
+from tocsin_node.raft.storage.reserve import DiskReserve
+from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotStore
+from tocsin_node.raft.storage.syncer import Syncer
+
+SWITCH_INTERVAL_S = 0.0005
+# After so many bytes of a snapshot, its reader says how far it is.
+PROGRESS_BYTES = 64 * 1024 * 1024
+
+logger = logging.getLogger("tocsin_node.raft.engine")
+
+
+@dataclass
+class Storage:
+    """The storage of one engine. `Engine` describes the fields."""
+
+    data_dir: Path
+    cluster_id: str
+    node_id: str
+    options: RaftOptions
+    hooks: SnapshotHooks | None
+    first_index: int
+    rejoin: bool
+    disk: Disk
+    new_syncer: Callable[[], Syncer]
+    worker: ThreadPoolExecutor | None = None
+    _opened: ExitStack = field(default_factory=ExitStack)
+
+    def claim(self, founders: tuple[str, ...]) -> DataDir:
+        """Locks the data folder, and creates it on the first start. Raises StartRefused."""
+        folder = DataDir.claim(
+            self.data_dir,
+            cluster_id=self.cluster_id,
+            node_id=self.node_id,
+            members=founders,
+            rejoin=self.rejoin,
+            first_index=self.first_index,
+        )
+        self._opened.callback(folder.release)
+        return folder
+
+    async def open(self, folder: DataDir) -> tuple[Journal, Syncer, list[Snapshot]]:
+        """Restores the state and opens the journal. The snapshots are returned newest first."""
+        self.reserve = DiskReserve(
+            self.data_dir,
+            disk=self.disk,
+            reserve_bytes=self.options.disk_reserve_bytes,
+            margin_bytes=self.options.disk_margin_bytes,
+        )
+        self.reserve.check()
+        syncer = self.new_syncer()
+        self._opened.callback(syncer.close)
+        self.snapshots = SnapshotStore(
+            folder.snapshots_path, cluster_id=self.cluster_id, disk=self.disk
+        )
+        kept = await self._restore()
+        journal = Journal.open(
+            folder.journal_path,
+            segment_bytes=self.options.segment_bytes,
+            disk=self.disk,
+            syncer=syncer,
+            snapshot=kept[0].base if kept else None,
+            # A rejoining node is sent what it lacks, wherever the log of the others starts.
+            first_index=FIRST_INDEX if folder.rejoining else self.first_index,
+        )
+        self._opened.callback(journal.close)
+        self.record(folder.expect_journal)
+        return journal, syncer, kept
+
+    def record(self, change: Callable[[], None]) -> None:
+        """Changes the folder's identity file. Raises JournalFailed."""
+        try:
+            change()
+        except OSError as error:
+            raise JournalFailed(f"data folder {self.data_dir}: {error}") from error
+
+    def run(self, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        """Calls a function in the snapshot thread."""
+        return asyncio.get_running_loop().run_in_executor(self.worker, function, *args)
+
+    def join_worker(self) -> None:
+        """Waits for the snapshot thread, which stops at its next chunk. Call before `close`."""
+        if self.worker is not None:
+            self.worker.shutdown()
+
+    def close(self) -> None:
+        self._opened.close()
+
+    async def _restore(self) -> list[Snapshot]:
+        """Takes the newest snapshot that is whole into use; it comes first in what is returned."""
+        # A thread that encodes or decodes must not keep the loop waiting for its turn.
+        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
+        self.worker = ThreadPoolExecutor(1, thread_name_prefix=f"snapshot-{self.node_id}")
+        hooks = self.hooks
+        if hooks is None:
+            return []
+        damage: SnapshotDamaged | None = None
+        kept: list[Snapshot] = await self.run(self.snapshots.load)
+        for position, snapshot in enumerate(kept):
+            logger.info(
+                "%s: reading the snapshot at entry %d, %d bytes",
+                self.node_id, snapshot.at, snapshot.size_bytes,
+            )  # fmt: skip
+            chunks = _with_progress(self.node_id, snapshot, self.snapshots.read(snapshot))
+            try:
+                use = await self.run(hooks.restore, chunks)
+            except SnapshotDamaged as error:
+                logger.error("%s; trying an older snapshot", error)
+                damage = damage or error
+            except msgspec.DecodeError as error:  # its bytes are as another release wrote them
+                raise StartRefused(f"snapshot {snapshot.path} cannot be read: {error}") from error
+            else:
+                use()
+                return kept[position:]
+        if damage is not None:
+            raise damage
+        return []
+
+
+def _with_progress(node_id: str, snapshot: Snapshot, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    read = said = 0
+    for chunk in chunks:
+        yield chunk
+        read += len(chunk)
+        if read - said >= PROGRESS_BYTES:
+            said = read
+            percent = 100 * read // snapshot.size_bytes
+            logger.info("%s: read %d %% of the snapshot", node_id, percent)
