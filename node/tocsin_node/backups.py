@@ -18,7 +18,8 @@ from tocsin_node.raft.engine import commands_of
 from tocsin_node.raft.errors import JournalDamaged, RaftError, SnapshotDamaged
 from tocsin_node.raft.storage import datadir
 from tocsin_node.raft.storage.disk import READ_ONLY
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 from tocsin_node.replica import apply_payloads
 

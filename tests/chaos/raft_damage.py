@@ -21,7 +21,7 @@ from pathlib import Path
 
 from tests.support.raft import FAST, Cluster
 from tocsin_node.raft.errors import NotLeader, OutcomeUnknown, StartRefused
-from tocsin_node.raft.storage.journal import _MARK_BYTES, _MARK_OFFSET
+from tocsin_node.raft.storage.records import _MARK_BYTES, _MARK_OFFSET
 from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
 
 KINDS = ("flip", "truncate", "zero", "delete")

@@ -14,7 +14,7 @@ from tocsin import Client, Job
 from tocsin_node import backups, config, restore
 from tocsin_node.core.snapshot import capture
 from tocsin_node.core.store.state import State
-from tocsin_node.raft.storage.journal import Base
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.verify.scratch import Scratch
 

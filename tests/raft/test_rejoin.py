@@ -12,7 +12,8 @@ from tocsin_node.raft._read_index import Rounds
 from tocsin_node.raft._rejoin import Rejoin
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown, StartRefused, WrongDataDir
 from tocsin_node.raft.members import Members
-from tocsin_node.raft.storage.journal import Journal, is_untouched
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.recovery import is_untouched
 from tocsin_node.raft.transport import Refusal
 
 

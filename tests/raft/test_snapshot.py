@@ -24,7 +24,8 @@ from tocsin_node.raft.engine import (
 )
 from tocsin_node.raft.errors import StateDiverged
 from tocsin_node.raft.storage.disk import Disk
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 
 CHUNKS = [b"first" * 20, b"", b"x" * 300]

@@ -4,7 +4,8 @@ import pytest
 
 from tests.support.released import python
 from tocsin_node.raft.storage.datadir import DataDir, Incarnation
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 
 RELEASED_WRITER = """
 import sys

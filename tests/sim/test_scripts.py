@@ -16,7 +16,8 @@ from tests.sim.cluster import OPTIONS, Cluster, simulated
 from tests.sim.hands import Hands, ours, stock
 from tests.sim.switches import broken
 from tocsin_node.raft.storage import snapshot as snapshot_module
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 
 
 def step_down(hands: Hands, leader: str, other: str) -> None:

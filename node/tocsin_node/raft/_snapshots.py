@@ -30,7 +30,8 @@ from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, StateDiverged
 from tocsin_node.raft.members import Members
 from tocsin_node.raft.storage.disk import Disk
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import (
     KEPT,
     Captured,

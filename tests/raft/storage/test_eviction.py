@@ -12,7 +12,7 @@ from tests.raft.test_snapshot import write
 from tocsin_node.raft.errors import EntryUnreadable
 from tocsin_node.raft.storage import eviction
 from tocsin_node.raft.storage.disk import Disk
-from tocsin_node.raft.storage.journal import Base
+from tocsin_node.raft.storage.records import Base
 
 
 @pytest.fixture

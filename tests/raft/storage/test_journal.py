@@ -12,7 +12,8 @@ import pytest
 
 from tocsin_node.raft.errors import JournalDamaged, JournalFailed
 from tocsin_node.raft.storage.disk import Disk
-from tocsin_node.raft.storage.journal import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Base, Journal
+from tocsin_node.raft.storage.journal import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Journal
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
 
 SEGMENT = 4096

@@ -11,7 +11,7 @@ from tests.raft.storage.test_journal import entries, filled, long_journal, opene
 from tests.sim.disk import SimDisk
 from tests.sim.loop import Crashed
 from tocsin_node.raft.errors import JournalDamaged
-from tocsin_node.raft.storage.journal import Base
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.raft.storage.watermark import WATERMARK_NAME, Watermark
 

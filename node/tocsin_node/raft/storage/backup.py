@@ -18,7 +18,8 @@ from tocsin._platform.files import sync_folder
 from tocsin_node.raft.errors import WrongDataDir
 from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
-from tocsin_node.raft.storage.journal import Base, Journal
+from tocsin_node.raft.storage.journal import Journal
+from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
 # Entries per second that a cluster is taken to have made at most, on average since 1970.

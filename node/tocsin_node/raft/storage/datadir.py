@@ -21,7 +21,7 @@ from typing import Any
 
 from tocsin._platform.files import lock, sync, sync_folder
 from tocsin_node.raft.errors import DataDirInUse, NodeRemoved, WrongDataDir, recovery_advice
-from tocsin_node.raft.storage.journal import is_untouched
+from tocsin_node.raft.storage.recovery import is_untouched
 
 LOCK_NAME = "LOCK"
 IDENTITY_NAME = "identity.json"

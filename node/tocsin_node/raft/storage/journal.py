@@ -1,23 +1,7 @@
-"""The Raft log on disk: entries, term and vote, in append-only segments. Decides nothing about
-Raft.
+"""The Raft log on disk: entries, term and vote, in append-only segments.
 
-A segment is a file of fixed size, full of zeros at first, and a run of records. A record is a
-32-byte header (little-endian: CRC-32 of the rest of the header, CRC-32 of the payload, payload
-length, type, flags, index, term, mark) and its payload. Records gather in memory and leave as one
-group: one write, one fdatasync. The first record of a group is flagged, and a group is written only
-after the group before it was synced; so a valid flagged record proves that everything before it had
-been made durable. That, and the header's own CRC, is how opening tells a torn tail (repaired) from
-damage (a named error):
-
-- the log ends where only zeros follow to the end of the file;
-- a record is torn if the file ends inside it, or if a whole 512-byte sector of it is still zero,
-  and no flagged record follows; only the last segment may end so;
-- everything else that does not check is damage, and so is a log that ends before its watermark
-  (watermark.py).
-
-Every segment starts with its own number, a random seed for its checksums (so that user bytes cannot
-imitate a record), where the log stood (last index and term, bytes used in the segment before), and
-the term and vote, which must survive when older segments go.
+This module is the writer. The format is in records.py, and reading it at startup in recovery.py.
+Records gather in memory and leave as one group: one write, one fdatasync.
 
 Room is allocated before anything is written into it, the last of it kept for terms and votes. So a
 full disk is met between groups: what gathered waits in memory, and nothing is acknowledged
@@ -33,19 +17,19 @@ from __future__ import annotations
 import errno
 import logging
 import secrets
-import struct
-import zlib
 from pathlib import Path
-from typing import NamedTuple, SupportsIndex, overload
+from typing import SupportsIndex, overload
 
-from tocsin_node.raft.errors import EntryUnreadable, JournalDamaged, JournalFailed, JournalFull
+from tocsin_node.raft.errors import EntryUnreadable, JournalFailed, JournalFull
+from tocsin_node.raft.storage import records as fmt
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.eviction import EvictionQueue, Location
+from tocsin_node.raft.storage.records import Base
+from tocsin_node.raft.storage.recovery import Recovery
 from tocsin_node.raft.storage.syncer import Syncer
 from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
 SEGMENT_BYTES = 16 * 1024 * 1024
-FORMAT_VERSION = 2
 
 # A slice of the log is cut here, so that one message or one loop pass over it stays short.
 SLICE_ENTRIES_MAX = 1024
@@ -57,58 +41,10 @@ SPARE_NAME = "spare.tmp"
 
 # Where a log starts that nobody gave another place. PySyncObj expects its first entry at 1.
 FIRST_INDEX = 1
-_PLACEHOLDER = b"\x01"  # PySyncObj's no-op, in place of the base's payload
-
-_HEADER = struct.Struct("<IIIBBQQH")
-# Format version, segment number, checksum seed, bytes used in the segment before, whether the log
-# was replaced at this point, index and term of the last entry before.
-_SEGMENT = struct.Struct("<IQIQBQQ")
-_MARK = 0xC51A
-_MARK_BYTES = struct.pack("<H", _MARK)
-_MARK_OFFSET = 30  # last, so that no sector which holds the end of a header is all zero
-_GROUP_START = 1
-_SECTOR_BYTES = 512
-
-_TYPE_SEGMENT = 1
-_TYPE_TERM = 2  # term; payload: id of the node voted for, empty for none
-_TYPE_ENTRY = 3  # index, term; payload: the entry's bytes
-_TYPE_TRUNCATE = 4  # index: first entry removed
-
-_UNKNOWN_TERM = 2**64 - 1
-_CUT_SHORT = "the file ends inside a record"
 
 logger = logging.getLogger(__name__)
 
 LogEntry = tuple[bytes, int, int]  # bytes, index, term: PySyncObj's order
-
-
-class Base(NamedTuple):
-    """Log index and term of an entry up to which everything is known without the log."""
-
-    at: int
-    term: int
-
-
-class _Record(NamedTuple):
-    type: int
-    flags: int
-    at: int
-    term: int
-    payload: bytes
-    end: int
-
-
-class _Head(NamedTuple):
-    number: int
-    seed: int
-    used_before: int  # bytes of records in the segment before
-    replaced: bool  # the log before is void
-    written: Base  # last entry before
-
-
-class _Segment(NamedTuple):
-    number: int
-    last_index_before: int
 
 
 class Journal:
@@ -145,7 +81,7 @@ class Journal:
         self._failed = False
         self._blocked = False
 
-        self._segments: list[_Segment] = []
+        self._segments: list[fmt.Segment] = []
         self._fd = -1
         self._seed = 0
         self._size = 0
@@ -348,10 +284,10 @@ class Journal:
         position = index - self.first_index
         if position > 0:
             _, at, term = self._entries[position]
-            self._entries[: position + 1] = [(_PLACEHOLDER, at, term)]
+            self._entries[: position + 1] = [(fmt.PLACEHOLDER, at, term)]
         useless = []
         while len(self._segments) > 1 and self._segments[1].last_index_before <= index:
-            useless.append(self._folder / _segment_name(self._segments.pop(0).number))
+            useless.append(self._folder / fmt.segment_name(self._segments.pop(0).number))
         return useless
 
     def replace(self, base: Base) -> list[Path]:
@@ -364,7 +300,7 @@ class Journal:
             JournalFailed: as `sync`.
         """
         self.sync()
-        self._entries[:] = [(_PLACEHOLDER, *base)]
+        self._entries[:] = [(fmt.PLACEHOLDER, *base)]
         self._snapshot_index = base.at
         try:
             self._start_segment(replaced=True)
@@ -374,7 +310,7 @@ class Journal:
         self._durable_index = base.at
         useless = self._segments[:-1]
         del self._segments[:-1]
-        return [self._folder / _segment_name(segment.number) for segment in useless]
+        return [self._folder / fmt.segment_name(segment.number) for segment in useless]
 
     def close(self) -> None:
         """Closes the file. What was not synced may or may not be there later."""
@@ -391,7 +327,7 @@ class Journal:
         if idx != self._entries[-1][1] + 1:
             raise AssertionError(f"entry {idx} does not follow {self._entries[-1][1]}")
         self._entries.append((command, idx, term))
-        self._change(_TYPE_ENTRY, idx, term, command)
+        self._change(fmt.TYPE_ENTRY, idx, term, command)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803
         """Removes entries from a position (not an index) of the log to its end."""
@@ -401,7 +337,7 @@ class Journal:
             raise AssertionError("the base of the log cannot be removed")
         index = self._entries[entryFrom][1]
         del self._entries[entryFrom:]
-        self._change(_TYPE_TRUNCATE, index, 0, b"")
+        self._change(fmt.TYPE_TRUNCATE, index, 0, b"")
         # Other entries may take these places before the sync under way ends.
         self._durable_index = min(self._durable_index, index - 1)
         if self._in_flight is not None:
@@ -431,7 +367,7 @@ class Journal:
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         self._term = term
         self._vote = votedForNodeId
-        self._change(_TYPE_TERM, 0, term, (votedForNodeId or "").encode())
+        self._change(fmt.TYPE_TERM, 0, term, (votedForNodeId or "").encode())
         try:
             self.sync()
         except JournalFull:
@@ -495,8 +431,8 @@ class Journal:
         self._blocked = False
         offset = self._size - len(data)
         for type_, index, _, payload in self._unsynced:
-            size = _HEADER.size + len(payload)
-            if type_ == _TYPE_ENTRY:
+            size = fmt.HEADER.size + len(payload)
+            if type_ == fmt.TYPE_ENTRY:
                 location = Location(self._segments[-1].number, self._seed, offset, size)
                 self._evictable.add(index, location)
             offset += size
@@ -542,10 +478,10 @@ class Journal:
 
     def _encode(self, records: list[tuple[int, int, int, bytes]]) -> bytes:
         parts = []
-        flags = _GROUP_START
+        flags = fmt.GROUP_START
         for type_, index, term, payload in records:
             parts.append(
-                _encode_record(self._seed, type_, flags, index=index, term=term, payload=payload)
+                fmt.encode_record(self._seed, type_, flags, index=index, term=term, payload=payload)
             )
             flags = 0
         return b"".join(parts)
@@ -599,7 +535,7 @@ class Journal:
         """Goes on in a new file. Its head becomes durable with the group that follows."""
         last = self._segments[-1].number if self._segments else 0
         used = self._size
-        path = self._folder / _segment_name(last + 1)
+        path = self._folder / fmt.segment_name(last + 1)
         fd = self._next_file(path)
         if self._fd >= 0:
             self._disk.truncate(self._fd, used)
@@ -611,13 +547,17 @@ class Journal:
         self._size = 0
         if replaced:
             self._written = Base(self.first_index, self._entries[0][2])
-        self._segments.append(_Segment(last + 1, self._written.at))
-        head = _SEGMENT.pack(FORMAT_VERSION, last + 1, self._seed, used, replaced, *self._written)
+        self._segments.append(fmt.Segment(last + 1, self._written.at))
+        head = fmt.SEGMENT.pack(
+            fmt.FORMAT_VERSION, last + 1, self._seed, used, replaced, *self._written
+        )
         # The segment record is read before the seed is known, so it is checked without one.
         vote = (self._vote or "").encode()
         self._write(
-            _encode_record(0, _TYPE_SEGMENT, _GROUP_START, index=0, term=0, payload=head)
-            + _encode_record(self._seed, _TYPE_TERM, 0, index=0, term=self._term, payload=vote)
+            fmt.encode_record(0, fmt.TYPE_SEGMENT, fmt.GROUP_START, index=0, term=0, payload=head)
+            + fmt.encode_record(
+                self._seed, fmt.TYPE_TERM, 0, index=0, term=self._term, payload=vote
+            )
         )
         self._head_bytes = self._size
         if self._syncer is not None:
@@ -629,18 +569,18 @@ class Journal:
         stored, index, term = self._entries[position]
         if not isinstance(stored, Location):
             return stored, index, term
-        path = self._folder / _segment_name(stored.segment)
+        path = self._folder / fmt.segment_name(stored.segment)
         try:
             fd = self._disk.open(path)
             try:
                 data = self._disk.read_at(fd, stored.size_bytes, stored.offset)
             finally:
                 self._disk.close(fd)
-            record = _read_record(data, 0, stored.seed)
+            record = fmt.read_record(data, 0, stored.seed)
         except OSError as error:
             record = str(error)
         if not isinstance(record, str):
-            if (record.type, record.at, record.term) == (_TYPE_ENTRY, index, term):
+            if (record.type, record.at, record.term) == (fmt.TYPE_ENTRY, index, term):
                 return record.payload, index, term
             record = "another record is in its place"
         self._unreadable_index = max(self._unreadable_index, index)
@@ -652,14 +592,15 @@ class Journal:
         found = self._disk.names(self._folder)
         if SPARE_NAME in found:
             self._disk.remove(self._folder / SPARE_NAME)
-        names = [name for name in found if name.endswith(".seg")]
         self.watermark.load()
-        self._check_last_segment(names)
-        for name in names:
-            self._load_segment(self._folder / name, last=name == names[-1])
-        if not self._entries:
-            self._entries.append((_PLACEHOLDER, *(snapshot or Base(first_index, 0))))
-        self._check_start(snapshot)
+        log = Recovery(self._folder, self._disk, self.watermark, self._evictable)
+        log.read([name for name in found if name.endswith(".seg")])
+        self._entries = log.entries or [(fmt.PLACEHOLDER, *(snapshot or Base(first_index, 0)))]
+        self._segments, self._size = log.segments, log.size
+        self._term, self._vote = log.term, log.vote
+        if log.tail is not None:
+            self._continue_segment(*log.tail)
+        log.check_start(snapshot)
         self._written = Base(self.last_index, self._entries[-1][2])
         if self._fd < 0:
             # A folder made from a backup has no term of its own yet, and terms never go down along
@@ -682,7 +623,7 @@ class Journal:
                 )  # fmt: skip
                 for path in self.replace(snapshot):
                     self._disk.remove(path)
-            elif self._entries[0][2] == _UNKNOWN_TERM:
+            elif self._entries[0][2] == fmt.UNKNOWN_TERM:
                 # Segments that stayed would later be found without those that followed them.
                 for path in self.compact(snapshot.at):
                     self._disk.remove(path)
@@ -690,264 +631,24 @@ class Journal:
             self._snapshot_index = self.first_index
         self._durable_index = self.last_index
 
-    def _check_last_segment(self, names: list[str]) -> None:
-        expected = self.watermark.value.segment
-        if expected > (_segment_number(self._folder / names[-1]) if names else 0):
-            raise JournalDamaged(self._folder / _segment_name(expected), 0, "the file is missing")
-
-    def _check_start(self, snapshot: Base | None) -> None:
-        """A snapshot must cover everything before the first entry, unless the log starts there."""
-        if not self._segments:
-            return
-        number, index = self._segments[0]
-        path = self._folder / _segment_name(number)
-        # After an install or a restore, the log starts at a snapshot whatever segments remain.
-        index = max(index, self.first_index)
-        if snapshot is None and (number != 1 or self._entries[0][2] != 0):
-            entries = f"entries up to {index}"
-        elif snapshot is not None and snapshot.at < index:
-            entries = f"entries {snapshot.at + 1} to {index}"
-        else:
-            return
-        cause = "a snapshot file is missing or damaged"
-        if number != 1:
-            cause += f", or segments before {number} are missing"
-        raise JournalDamaged(path, 0, f"{entries} are in no segment and in no snapshot: {cause}")
-
-    def _check_end(self, path: Path, *, end: int, size: int, torn: str) -> None:
-        """Rejects a segment whose valid records end where no crash could have left them.
-
-        Args:
-            torn: why the bytes at `end` are not a record; empty if only zeros follow.
-        """
-        mark = self.watermark.value
-        if self.watermark.damaged and (torn or not end):
-            found = torn or "it has no records"
-            raise JournalDamaged(path, end, f"{found}, and {self.watermark.path} is damaged too")
-        if mark.segment != _segment_number(path):
-            return
-        if end < mark.synced_bytes:
-            found = torn or ("the file ends here" if end == size else "only zeros follow")
-            raise JournalDamaged(path, end, f"{found}, but {mark.synced_bytes} bytes were synced")
-        if torn == _CUT_SHORT and size < mark.allocated_bytes:
-            raise JournalDamaged(
-                path, end, f"the file was shortened from {mark.allocated_bytes} to {size} bytes"
-            )
-
-    def _load_segment(self, path: Path, *, last: bool) -> None:
-        number = _segment_number(path)
-        if self._segments and number != self._segments[-1].number + 1:
-            raise JournalDamaged(
-                path, 0, f"segment {self._segments[-1].number + 1} is missing before it"
-            )
-        data = self._disk.read(path)
-        offset = 0
-        records = head_bytes = seed = 0
-        torn = ""
-        while offset < len(data):
-            record = _read_record(data, offset, seed)
-            if isinstance(record, str):
-                if _is_blank(data, offset):
-                    break
-                if not last or not _is_torn(data, offset, seed):
-                    raise JournalDamaged(path, offset, record)
-                torn = record
-                break
-            if (record.type == _TYPE_SEGMENT) != (records == 0):
-                raise JournalDamaged(path, offset, "the segment header is missing or misplaced")
-            if record.type == _TYPE_SEGMENT:
-                head = _decode_head(path, number, record)
-                seed = head.seed
-            else:
-                if records == 1:
-                    self._enter_segment(path, head)
-                    head_bytes = record.end
-                self._replay(path, offset, record)
-            if record.type == _TYPE_ENTRY:
-                self._evictable.add(record.at, Location(number, seed, offset, record.end - offset))
-            records += 1
-            offset = record.end
-        self._check_end(path, end=offset, size=len(data), torn=torn)
-        if records < 2:
-            # The crash hit while the segment was made: nothing in it was ever acknowledged.
-            if not last:
-                raise JournalDamaged(path, offset, "the segment header is incomplete")
-            if not self._segments and number != 1:
-                raise JournalDamaged(path, 0, f"it is empty, and segment {number - 1} is missing")
-            return
-        self._size = offset
-        if not last:
-            return
+    def _continue_segment(
+        self, path: Path, seed: int, head_bytes: int, file_bytes: int, torn: str
+    ) -> None:
+        """Opens the last segment for writing, and discards a torn tail."""
         if torn:
             logger.warning(
-                "journal file %s: discarding an incomplete write at byte %d", path, offset
+                "journal file %s: discarding an incomplete write at byte %d", path, self._size
             )
         self._fd = self._disk.open(path)
         self._seed = seed
         self._head_bytes = head_bytes
-        self._allocated = len(data)
-        if torn or len(data) < self._segment_bytes:
-            self._disk.truncate(self._fd, offset)
-            self._allocated = max(self._segment_bytes, offset)
+        self._allocated = file_bytes
+        if torn or file_bytes < self._segment_bytes:
+            self._disk.truncate(self._fd, self._size)
+            self._allocated = max(self._segment_bytes, self._size)
             self._disk.allocate(self._fd, self._allocated)
         # What was read may still be only in the page cache, and will be acknowledged as held.
         self._disk.sync(self._fd)
         self._disk.sync_folder(self._folder)
         if self._syncer is not None:
             self._syncer.attach(self._fd, self._folder)
-
-    def _enter_segment(self, path: Path, head: _Head) -> None:
-        if self._segments and head.used_before != self._size:
-            raise JournalDamaged(
-                path,
-                0,
-                f"the segment before it holds {self._size} bytes of records, not"
-                f" {head.used_before}",
-            )
-        # After a truncation into removed segments, only this header may know the last term.
-        lacks_term = self.term_at(head.written.at) == _UNKNOWN_TERM and len(self._entries) == 1
-        if head.replaced or not self._segments or lacks_term:
-            self._entries[:] = [(_PLACEHOLDER, *head.written)]
-        elif head.written != (self.last_index, self._entries[-1][2]):
-            raise JournalDamaged(
-                path, 0, f"the log before it ends at entry {self.last_index}, not {head.written.at}"
-            )
-        self._segments.append(_Segment(head.number, head.written.at))
-
-    def _replay(self, path: Path, offset: int, record: _Record) -> None:
-        if record.type == _TYPE_TERM:
-            self._term = record.term
-            self._vote = record.payload.decode() or None
-        elif record.type == _TYPE_ENTRY:
-            if record.at != self.last_index + 1:
-                raise JournalDamaged(
-                    path, offset, f"entry {record.at} does not follow {self.last_index}"
-                )
-            self._entries.append((record.payload, record.at, record.term))
-        elif record.type == _TYPE_TRUNCATE:
-            self._replay_truncation(path, offset, record.at)
-        else:
-            raise JournalDamaged(path, offset, f"unknown record type {record.type}")
-
-    def _replay_truncation(self, path: Path, offset: int, index: int) -> None:
-        if index > self.last_index:
-            raise JournalDamaged(path, offset, f"no entry {index} to truncate from")
-        if index > self.first_index:
-            del self._entries[index - self.first_index :]
-        else:
-            # It reaches into segments that are gone. A snapshot covers what it removed, and the
-            # entries that took their place follow.
-            self._entries[:] = [(_PLACEHOLDER, index - 1, _UNKNOWN_TERM)]
-
-
-def is_untouched(folder: Path) -> bool:
-    """Whether a journal holds no term, vote or entry, so that its node never voted or acknowledged.
-
-    A vote and an acknowledgement are given in a term from 1 on, which is on disk before they leave.
-    True for a folder that is not there. What cannot be read counts as touched. Changes nothing.
-    """
-    try:
-        paths = sorted(folder.glob("*.seg"))
-        if not paths:
-            return True
-        if [path.name for path in paths] != [_segment_name(1)]:
-            return False
-        data = paths[0].read_bytes()
-        seed = offset = 0
-        while not _is_blank(data, offset):
-            record = _read_record(data, offset, seed)
-            if isinstance(record, str) or (record.type == _TYPE_SEGMENT) != (offset == 0):
-                return False
-            if record.type == _TYPE_SEGMENT:
-                head = _decode_head(paths[0], 1, record)
-                seed = head.seed
-                if head.written.term:
-                    return False
-            elif record.type != _TYPE_TERM or record.term or record.payload:
-                return False
-            offset = record.end
-    except (OSError, JournalDamaged):
-        return False
-    return True
-
-
-def _segment_name(number: int) -> str:
-    return f"{number:016d}.seg"
-
-
-def _segment_number(path: Path) -> int:
-    if not path.stem.isdigit():
-        raise JournalDamaged(path, 0, "the file name is not a segment number")
-    return int(path.stem)
-
-
-def _decode_head(path: Path, number: int, record: _Record) -> _Head:
-    version = int.from_bytes(record.payload[:4], "little")
-    if version != FORMAT_VERSION or len(record.payload) != _SEGMENT.size:
-        raise JournalDamaged(path, 0, f"format {version}; this program reads {FORMAT_VERSION}")
-    _, found, seed, used, replaced, index, term = _SEGMENT.unpack(record.payload)
-    if found != number:
-        raise JournalDamaged(path, 0, f"its header belongs to segment {found}")
-    return _Head(found, seed, used, bool(replaced), Base(index, term))
-
-
-def _encode_record(
-    seed: int, type_: int, flags: int, *, index: int, term: int, payload: bytes
-) -> bytes:
-    rest = _HEADER.pack(
-        0, zlib.crc32(payload, seed), len(payload), type_, flags, index, term, _MARK
-    )[4:]
-    return b"".join((struct.pack("<I", zlib.crc32(rest, seed)), rest, payload))
-
-
-def _read_record(data: bytes, offset: int, seed: int) -> _Record | str:
-    """One record, or why the bytes at this offset are none."""
-    body = offset + _HEADER.size
-    if body > len(data):
-        return _CUT_SHORT
-    crc, payload_crc, length, type_, flags, index, term, mark = _HEADER.unpack_from(data, offset)
-    if crc != zlib.crc32(data[offset + 4 : body], seed) or mark != _MARK:
-        return "a record's header does not match its checksum"
-    if body + length > len(data):
-        return _CUT_SHORT
-    payload = data[body : body + length]
-    if payload_crc != zlib.crc32(payload, seed):
-        return "a record's content does not match its checksum"
-    return _Record(type_, flags, index, term, payload, body + length)
-
-
-def _is_torn(data: bytes, offset: int, seed: int) -> bool:
-    """Whether an unreadable record can be an unfinished write rather than damage."""
-    body = offset + _HEADER.size
-    if body <= len(data):
-        header_good = _HEADER.unpack_from(data, offset)[0] == zlib.crc32(
-            data[offset + 4 : body], seed
-        )
-        length = _HEADER.unpack_from(data, offset)[2]
-        end = body + length if header_good else body
-        if end <= len(data) and not _has_zero_sector(data, offset, end):
-            return False
-    position = data.find(_MARK_BYTES, offset + 1)
-    while position >= 0:
-        start = position - _MARK_OFFSET
-        if start > offset:
-            record = _read_record(data, start, seed)
-            if not isinstance(record, str) and record.flags & _GROUP_START:
-                return False
-        position = data.find(_MARK_BYTES, position + 1)
-    return True
-
-
-def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
-    """Whether a sector that holds a part of these bytes is zero from `start` on."""
-    while start < end:
-        stop = (start // _SECTOR_BYTES + 1) * _SECTOR_BYTES
-        if not data[start:stop].strip(b"\0"):
-            return True
-        start = stop
-    return False
-
-
-def _is_blank(data: bytes, offset: int) -> bool:
-    """Whether only zeros follow: room that was allocated and never written."""
-    return data.count(0, offset) == len(data) - offset

@@ -24,7 +24,7 @@ import msgspec
 from tocsin_node.raft.configuration import Configuration
 from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, WrongDataDir
 from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
-from tocsin_node.raft.storage.journal import Base
+from tocsin_node.raft.storage.records import Base
 
 FORMAT_VERSION = 2  # adds the configuration; a file without one is written in format 1
 KEPT = 2

@@ -1,0 +1,152 @@
+"""The journal's format: segments and their records.
+
+A segment is a file of fixed size, full of zeros at first, and a run of records. A record is a
+32-byte header (little-endian: CRC-32 of the rest of the header, CRC-32 of the payload, payload
+length, type, flags, index, term, mark) and its payload. The first record of a group is flagged, and
+a group is written only after the group before it was synced.
+
+Every segment starts with its own number, a random seed for its checksums (so that user bytes cannot
+imitate a record), where the log stood (last index and term, bytes used in the segment before), and
+the term and vote, which must survive when older segments go.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from pathlib import Path
+from typing import NamedTuple
+
+from tocsin_node.raft.errors import JournalDamaged
+
+FORMAT_VERSION = 2
+PLACEHOLDER = b"\x01"  # PySyncObj's no-op, in place of the base's payload
+
+HEADER = struct.Struct("<IIIBBQQH")
+# Format version, segment number, checksum seed, bytes used in the segment before, whether the log
+# was replaced at this point, index and term of the last entry before.
+SEGMENT = struct.Struct("<IQIQBQQ")
+_MARK = 0xC51A
+_MARK_BYTES = struct.pack("<H", _MARK)
+_MARK_OFFSET = 30  # last, so that no sector which holds the end of a header is all zero
+GROUP_START = 1
+_SECTOR_BYTES = 512
+
+TYPE_SEGMENT = 1
+TYPE_TERM = 2  # term; payload: id of the node voted for, empty for none
+TYPE_ENTRY = 3  # index, term; payload: the entry's bytes
+TYPE_TRUNCATE = 4  # index: first entry removed
+
+UNKNOWN_TERM = 2**64 - 1
+CUT_SHORT = "the file ends inside a record"
+
+
+class Base(NamedTuple):
+    """Log index and term of an entry up to which everything is known without the log."""
+
+    at: int
+    term: int
+
+
+class Record(NamedTuple):
+    type: int
+    flags: int
+    at: int
+    term: int
+    payload: bytes
+    end: int
+
+
+class Head(NamedTuple):
+    number: int
+    seed: int
+    used_before: int  # bytes of records in the segment before
+    replaced: bool  # the log before is void
+    written: Base  # last entry before
+
+
+class Segment(NamedTuple):
+    number: int
+    last_index_before: int
+
+
+def segment_name(number: int) -> str:
+    return f"{number:016d}.seg"
+
+
+def segment_number(path: Path) -> int:
+    if not path.stem.isdigit():
+        raise JournalDamaged(path, 0, "the file name is not a segment number")
+    return int(path.stem)
+
+
+def decode_head(path: Path, number: int, record: Record) -> Head:
+    version = int.from_bytes(record.payload[:4], "little")
+    if version != FORMAT_VERSION or len(record.payload) != SEGMENT.size:
+        raise JournalDamaged(path, 0, f"format {version}; this program reads {FORMAT_VERSION}")
+    _, found, seed, used, replaced, index, term = SEGMENT.unpack(record.payload)
+    if found != number:
+        raise JournalDamaged(path, 0, f"its header belongs to segment {found}")
+    return Head(found, seed, used, bool(replaced), Base(index, term))
+
+
+def encode_record(
+    seed: int, type_: int, flags: int, *, index: int, term: int, payload: bytes
+) -> bytes:
+    rest = HEADER.pack(
+        0, zlib.crc32(payload, seed), len(payload), type_, flags, index, term, _MARK
+    )[4:]
+    return b"".join((struct.pack("<I", zlib.crc32(rest, seed)), rest, payload))
+
+
+def read_record(data: bytes, offset: int, seed: int) -> Record | str:
+    """One record, or why the bytes at this offset are none."""
+    body = offset + HEADER.size
+    if body > len(data):
+        return CUT_SHORT
+    crc, payload_crc, length, type_, flags, index, term, mark = HEADER.unpack_from(data, offset)
+    if crc != zlib.crc32(data[offset + 4 : body], seed) or mark != _MARK:
+        return "a record's header does not match its checksum"
+    if body + length > len(data):
+        return CUT_SHORT
+    payload = data[body : body + length]
+    if payload_crc != zlib.crc32(payload, seed):
+        return "a record's content does not match its checksum"
+    return Record(type_, flags, index, term, payload, body + length)
+
+
+def is_torn(data: bytes, offset: int, seed: int) -> bool:
+    """Whether an unreadable record can be an unfinished write rather than damage."""
+    body = offset + HEADER.size
+    if body <= len(data):
+        header_good = HEADER.unpack_from(data, offset)[0] == zlib.crc32(
+            data[offset + 4 : body], seed
+        )
+        length = HEADER.unpack_from(data, offset)[2]
+        end = body + length if header_good else body
+        if end <= len(data) and not _has_zero_sector(data, offset, end):
+            return False
+    position = data.find(_MARK_BYTES, offset + 1)
+    while position >= 0:
+        start = position - _MARK_OFFSET
+        if start > offset:
+            record = read_record(data, start, seed)
+            if not isinstance(record, str) and record.flags & GROUP_START:
+                return False
+        position = data.find(_MARK_BYTES, position + 1)
+    return True
+
+
+def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
+    """Whether a sector that holds a part of these bytes is zero from `start` on."""
+    while start < end:
+        stop = (start // _SECTOR_BYTES + 1) * _SECTOR_BYTES
+        if not data[start:stop].strip(b"\0"):
+            return True
+        start = stop
+    return False
+
+
+def is_blank(data: bytes, offset: int) -> bool:
+    """Whether only zeros follow: room that was allocated and never written."""
+    return data.count(0, offset) == len(data) - offset
