@@ -1,4 +1,4 @@
 from tests.support.cluster import three
-from tests.support.released import mixed, released
+from tests.support.released import mixed, release, released
 
-__all__ = ["mixed", "released", "three"]
+__all__ = ["mixed", "release", "released", "three"]

@@ -7,15 +7,15 @@ import pytest
 
 from tests.properties import test_groups, test_histories
 from tests.release import replay
-from tests.support.released import python
+from tests.support.released import each_release, python
 from tocsin_node.core import command
-from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 
 
+@each_release
 @pytest.mark.parametrize("seed", range(2 * int(os.environ.get("TOCSIN_HISTORIES", "1"))))
-def test_every_entry_applies_as_in_the_release(seed, released, tmp_path, monkeypatch):
+def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(command, "SCHEMA", FIRST_RELEASED_SCHEMA)
+        patch.setattr(command, "SCHEMA", release.schema)
         logs = [test_histories.play(seed).log, test_groups.play(seed).log]
     path = tmp_path / "logs"
     path.write_bytes(msgspec.msgpack.encode(logs))

@@ -5,6 +5,7 @@ The released source comes from the git history and runs on the current environme
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
@@ -89,10 +90,23 @@ class MixedCluster(Cluster):
         self.scratch.start_node(node_id, *flags)
 
 
-@pytest.fixture(scope="session")
-def released(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+@pytest.fixture
+def release() -> Release:
+    """The release to test against. `each_release` overrides it."""
+    return V0_1
+
+
+@pytest.fixture
+def released(release: Release, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """Environment variables under which a Python process imports the released code."""
-    return extract(tmp_path_factory.mktemp("released"), V0_1.commit)
+    return _extract_once(tmp_path_factory.getbasetemp(), release)
+
+
+@functools.cache
+def _extract_once(parent: Path, release: Release) -> dict[str, str]:
+    folder = parent / f"release-{release}"
+    folder.mkdir(exist_ok=True)
+    return extract(folder, release.commit)
 
 
 @pytest.fixture

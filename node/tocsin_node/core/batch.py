@@ -109,7 +109,7 @@ def pack(commands: Sequence[Command | Group], *, trim: bool = True) -> list[byte
     `trim` omits added fields at their defaults, which takes time and matters only to older members.
     """
     payloads: list[bytes] = []
-    written = {id(one): _encoder.encode(one) for one in commands if isinstance(one, Group)}
+    written = {id(one): _encode(one, trim) for one in commands if isinstance(one, Group)}
     for piece in _pieces(commands, written):
         if len(piece) == 1 and not isinstance(piece[0], Group):
             payloads.append(encode(piece[0]))
@@ -202,6 +202,10 @@ def _size_bytes(command: Command) -> int:
     return len(_encoder.encode(command))
 
 
+def _encode(value: object, trim: bool) -> bytes:
+    return _encoder.encode(trimmed(value) if trim else value)
+
+
 def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes], trim: bool) -> bytes:
     groups: list[bytes] = []
     alone: list[Command] = []  # neighbours that are in no group
@@ -213,16 +217,16 @@ def _packed(commands: Sequence[Command | Group], written: Mapping[int, bytes], t
             end += 1
         if end - at > 1 or isinstance(command, Group):
             if alone:
-                groups.append(_encoder.encode((0, trimmed(alone) if trim else alone)))
+                groups.append(_encode((0, alone), trim))
                 alone = []
             groups.append(
-                written.get(id(command)) or _encoder.encode(_group(command, commands[at:end]))
+                written.get(id(command)) or _encode(_group(command, commands[at:end]), trim)
             )
         else:
             alone.append(command)
         at = end
     if alone:
-        groups.append(_encoder.encode((0, trimmed(alone) if trim else alone)))
+        groups.append(_encode((0, alone), trim))
     count = len(groups)
     header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
     return MARK + header + b"".join(groups)

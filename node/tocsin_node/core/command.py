@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 
-SCHEMA = 5  # of the commands and records that this release understands; see Command
+SCHEMA = 6  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
 
 
