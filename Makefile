@@ -10,7 +10,7 @@ PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up test test-fast test-system test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        docs check-docs proto bench bench-peers chaos clean
+        docs docs-site check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -23,7 +23,7 @@ demo: .venv/.installed ## three nodes, a crontab, a killed leader, a frozen work
 up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C stops them
 	$(BIN)/tocsin up -c cluster.yaml
 
-test: .venv/.installed .tools/interop/.installed ## run the tests; ARGS='-k lease' passes options to pytest
+test: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the tests; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest tests --ignore=tests/browser --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
@@ -54,6 +54,11 @@ check: check-format check-lint check-imports check-types check-stubs check-oldes
 
 docs: .venv/.installed ## regenerate the CLI and configuration references
 	$(BIN)/python scripts/generate_reference.py docs/reference
+
+docs-site: .tools/zensical/.installed ## build the manual into build/docs/site; fails on a broken link
+	.tools/zensical/bin/python scripts/site/stage.py .
+	.tools/zensical/bin/zensical build --strict --config-file build/docs/zensical.toml
+	@echo 'To read it: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site'
 
 check-docs: .venv/.installed
 	$(BIN)/python scripts/generate_reference.py docs/reference --check
@@ -168,6 +173,7 @@ clean: ## remove what make made: environments, caches, build output
 .tools/mypy-protobuf/.installed: proto/mypy-protobuf.lock
 .tools/schemathesis/.installed: tests/openapi/requirements.lock
 .tools/oldest/.installed: proto/oldest.lock
+.tools/zensical/.installed: scripts/site/requirements.lock
 .tools/%/.installed:
 	rm -rf $(@D)
 	$(PYTHON) -m venv $(@D)

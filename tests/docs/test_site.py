@@ -1,0 +1,57 @@
+"""The steps of `make docs-site` build a small manual, and fail on each kind of broken link."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.docs.pages import ROOT
+
+README = """# Manual
+
+## Documentation
+
+| Topic | Pages |
+| --- | --- |
+| Guides | [One](docs/one.md), [two](docs/two.md) |
+"""
+
+
+def build(root, text, extra_page=None):
+    (root / "docs").mkdir()
+    (root / "README.md").write_text(README)
+    (root / "cluster.yaml").write_text("cluster_id: example\n")
+    (root / "docs/one.md").write_text(f"# One\n\n{text}\n")
+    (root / "docs/two.md").write_text("# Two\n\n## A heading\n\nXylophone\n")
+    if extra_page:
+        (root / extra_page).write_text("# Extra\n")
+    zensical = ROOT / ".tools/zensical/bin/zensical"
+    for command in (
+        [sys.executable, ROOT / "scripts/site/stage.py", root],
+        [zensical, "build", "--strict", "--config-file", root / "build/docs/zensical.toml"],
+    ):
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+        if done.returncode:
+            return re.sub(r"\x1b\[[\d;]*m", "", done.stdout + done.stderr)  # without colours
+    return None
+
+
+def test_a_site_has_navigation_search_and_linked_sources(tmp_path):
+    text = "[a](two.md#a-heading), [b](../cluster.yaml), `[c](not-a-link)`"
+    assert build(tmp_path, text) is None
+    site = tmp_path / "build/docs/site"
+    page = (site / "docs/one.html").read_text()
+    assert "Guides" in page
+    assert 'href="../cluster.yaml.html"' in page
+    assert "cluster_id" in (site / "cluster.yaml.html").read_text()
+    assert "Xylophone" in (site / "search.json").read_text()
+
+
+@pytest.mark.parametrize("link", ["three.md", "two.md#absent", "#absent", "../absent.yaml"])
+def test_a_broken_link_fails_the_build(tmp_path, link):
+    assert link.rpartition("#")[2] in build(tmp_path, f"[a]({link})")
+
+
+def test_a_page_outside_the_navigation_fails_the_build(tmp_path):
+    assert "docs/extra.md" in build(tmp_path, "", "docs/extra.md")
