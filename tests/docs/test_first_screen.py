@@ -1,7 +1,7 @@
-"""The README's first screen, followed word for word in a clean environment.
+"""The README's first job and the failover guide, followed word for word in a clean environment.
 
-The tree is copied, so that its `make venv` builds an environment of its own; only the ports of
-cluster.yaml are changed, since the machine may run another cluster.
+The tree is copied, so that pip installs into an environment of its own, at the locked versions.
+Only the ports of cluster.yaml are changed, since the machine may run another cluster.
 """
 
 from __future__ import annotations
@@ -66,12 +66,13 @@ def clean_environment() -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if name in kept}
     own = str(ROOT / ".venv" / "bin")
     path = [part for part in os.environ["PATH"].split(os.pathsep) if part != own]
-    return {**environment, "PATH": os.pathsep.join(path)}
+    lock = str(ROOT / "requirements.lock")
+    return {**environment, "PATH": os.pathsep.join(path), "PIP_CONSTRAINT": lock}
 
 
-def blocks(title: str) -> list[list[str]]:
-    """The shell blocks under a heading of the README, as lines without their comments."""
-    section = (ROOT / "README.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0]
+def blocks(page: str, title: str) -> list[list[str]]:
+    """The shell blocks under a heading of a page, as lines."""
+    section = (ROOT / page).read_text().split(f"## {title}\n")[1].split("\n## ")[0]
     found = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     return [block.strip().splitlines() for block in found]
 
@@ -104,15 +105,16 @@ def tree(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_the_first_screen_works_word_for_word(tree: Path) -> None:
-    (first,) = blocks("Your first job")
+    (first,) = blocks("README.md", "Your first job")
     dev = Shell(tree, "dev", first)
     try:
         until("a run prints", lambda: "    hi\n" in dev.text(), dev)
         assert [job["name"] for job in json_of(tree, "job list")] == ["default/hello"]
     finally:
         dev.stop()
+    assert not (tree / ".venv/bin/pytest").exists(), "the developers' tools are not installed"
 
-    start, work, create, kill = blocks("Try a failover")
+    start, work, create, kill, _demo = blocks("docs/guide/local.md", "Try a failover")
     nodes = Shell(tree, "1", start)
     shells = [nodes]
     try:
@@ -155,8 +157,6 @@ def json_of(tree: Path, command: str) -> Any:
 
 
 def is_healthy(tree: Path) -> bool:
-    if not (tree / ".venv" / ".installed").exists():
-        return False
     status = [tree / ".venv" / "bin" / "tocsin", "cluster", "status"]
     done = subprocess.run(
         status, cwd=tree, env=clean_environment(), capture_output=True, check=False

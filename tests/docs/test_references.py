@@ -38,7 +38,7 @@ def resolves(path, anchor):
 
 
 def test_missing_pages_and_anchors_are_detected():
-    assert resolves("README.md", "three-machines")
+    assert resolves("README.md", "your-first-job")
     assert not resolves("README.md", "no-such-heading")
     assert not resolves("MISSING.md", "")
 

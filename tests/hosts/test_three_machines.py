@@ -1,4 +1,4 @@
-"""Follows the README's "Three machines" word for word, then cuts off the leader and a worker."""
+"""Follows "Set up" in the deployment guide word for word, then cuts off the leader and a worker."""
 
 import re
 import shlex
@@ -22,9 +22,10 @@ class Tick(NamedTuple):
     token: int
 
 
-def follow_readme(network, client):
+def follow_guide(network, client):
     """Runs each line on the client, or in the background on the host that its comment names."""
-    section = (ROOT / "README.md").read_text().split("## Three machines\n")[1].split("\n## ")[0]
+    page = (ROOT / "docs/operations/deploy.md").read_text()
+    section = page.split("## Set up\n")[1].split("\n## ")[0]
     for line in "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines():
         print("$", line)
         words = shlex.split(line, comments=True)
@@ -73,7 +74,7 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
     for node in nodes.values():
         node.env["TOCSIN_LIMITS__RUNS_PER_JOB"] = "1000"  # keep every run for the final check
 
-    follow_readme(network, client)
+    follow_guide(network, client)
     client.run(
         "tocsin job create tick --every 1s --overlap allow --misfire all --lease 10s "
         f"--max-attempts 5 --command {shlex.quote(TICK)}"
