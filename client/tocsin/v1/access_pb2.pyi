@@ -371,14 +371,14 @@ class ListAccessResponse(_message.Message):
     TOKENS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespacePolicy]:
-        """By name."""
+        """Sorted by name."""
 
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
-        """By name."""
+        """Sorted by name."""
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]:
@@ -591,7 +591,7 @@ class ListAccessEventsRequest(_message.Message):
     administrative_only: _builtins.bool
     """Only changes to access or the cluster itself."""
     stale_ok: _builtins.bool
-    """Allow a follower to answer from its own state."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class CalendarServiceStub(object):
-    """Creates, changes and reads calendars. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
+    the leader.
     """
 
     def __init__(self, channel):
@@ -68,48 +69,51 @@ class CalendarServiceStub(object):
 
 
 class CalendarServiceServicer(object):
-    """Creates, changes and reads calendars. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
+    the leader.
     """
 
     def CreateCalendar(self, request, context):
-        """ALREADY_EXISTS: CALENDAR_EXISTS, unless the request id is the one that created it.
+        """Creates a calendar. Fails with ALREADY_EXISTS (CALENDAR_EXISTS) if the name is taken, unless
+        this request ID created the calendar.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateCalendar(self, request, context):
-        """Replaces a calendar and plans the jobs that name it anew, a bounded number at a time. What came
-        due before is decided under the old one; a job that is not reached yet does not fire by it any
-        more. ABORTED: WIDE_CHANGE_IN_PROGRESS, while the last change has not reached all jobs.
+        """Replaces a calendar, and replans the jobs that use it in batches. Occurrences that were already
+        due are decided under the old calendar. Later ones never are, even for a job that has not been
+        replanned yet. Fails with ABORTED (WIDE_CHANGE_IN_PROGRESS) until the previous change has
+        reached every job.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCalendar(self, request, context):
-        """One calendar, strongly consistent unless `stale_ok`.
+        """Returns a calendar. The read is strongly consistent unless `stale_ok` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListCalendars(self, request, context):
-        """By name, in pages.
+        """Lists calendars by name, in pages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteCalendar(self, request, context):
-        """FAILED_PRECONDITION: CALENDAR_IN_USE, while jobs name it.
+        """Deletes a calendar. Fails with FAILED_PRECONDITION (CALENDAR_IN_USE) while a job uses it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PreviewCalendar(self, request, context):
-        """What a calendar excludes, stretch by stretch, without storing anything.
+        """Returns the next periods that a calendar excludes. Stores nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -157,7 +161,8 @@ def add_CalendarServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class CalendarService(object):
-    """Creates, changes and reads calendars. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
+    the leader.
     """
 
     @staticmethod

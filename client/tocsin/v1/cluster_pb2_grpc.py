@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class ClusterServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reports on the cluster, and manages its members, leader, clock, time zone database and backups.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -97,85 +98,87 @@ class ClusterServiceStub(object):
 
 
 class ClusterServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reports on the cluster, and manages its members, leader, clock, time zone database and backups.
+    """
 
     def GetStatus(self, request, context):
-        """Answered by the asked node itself, also when there is no leader.
+        """Returns the cluster's status as the called node sees it. Works without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetDiagnostics(self, request, context):
-        """The asked node's certificates and log format, and on request a test of its disk and links.
+        """Returns the called node's certificates and log format, and optionally tests its disk and links.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Makes another node the leader; answered by the leader, when that node has taken over.
+        """Makes another node the leader. Returns once that node has taken over.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StreamSnapshot(self, request, context):
-        """The state of the asked node as a backup file, in pieces. Entries after `applied_index` are not
-        in it.
+        """Streams the called node's state as a backup file. It excludes entries after `applied_index`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TrustClock(self, request, context):
-        """Takes one node's wall clock for cluster time, when no majority of them agrees. Reasons:
-        CLOCK_KNOWN while a majority agrees, NODE_NOT_FOUND, NODE_NOT_MEASURED. A repeat is harmless.
+        """Uses one node's wall clock as cluster time when no majority of the clocks agrees. Safe to
+        retry. Reasons: CLOCK_KNOWN (a majority agrees), NODE_NOT_FOUND, NODE_NOT_MEASURED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTzdata(self, request, context):
-        """Which release of the time zone database the cluster plans with, and which its members have.
+        """Returns the time zone database release that the cluster uses, and the release on each member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PreviewTzdata(self, request, context):
-        """Which fires the release of the leader would move, by job. Changes nothing. Reasons:
-        TZDATA_TOO_OLD, the leader has an older release than the cluster plans with.
+        """Lists, by job, the fire times that the leader's release would move. Changes nothing. Reason:
+        TZDATA_TOO_OLD (the leader's release is older than the one in use).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApplyTzdata(self, request, context):
-        """Plans with the release of the leader from now on; a wide change brings it to the jobs. Needs it
-        on every member. Reasons: TZDATA_NOT_EVERYWHERE names the others (`nodes`), TZDATA_TOO_OLD,
-        WIDE_CHANGE_IN_PROGRESS. A repeat is harmless, and answers with the same change.
+        """Switches the cluster to the leader's release, and replans jobs in batches. Every member must
+        have that release. Safe to retry; a retry returns the same change. Reasons:
+        TZDATA_NOT_EVERYWHERE (the metadata `nodes` lists the members that lack it), TZDATA_TOO_OLD,
+        WIDE_CHANGE_IN_PROGRESS.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListEndpoints(self, request, context):
-        """The API addresses that the asked node knows. Clients poll it to follow membership changes.
+        """Lists the API addresses that the called node knows. Clients poll it to follow membership
+        changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListMembers(self, request, context):
-        """The members as the leader sees them.
+        """Lists the members as the leader sees them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddMember(self, request, context):
-        """Adds a learner, which the leader promotes when it is ready. A repeat is harmless. Reasons:
+        """Adds a learner, which the leader promotes when it is ready. Safe to retry. Reasons:
         INVALID_MEMBER, MEMBER_CONFLICT, MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -183,8 +186,8 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Removes a member permanently. A repeat is harmless. Reasons: MEMBER_NOT_FOUND,
-        MEMBERSHIP_FIXED, CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
+        """Removes a member permanently. Safe to retry. Reasons: MEMBER_NOT_FOUND, MEMBERSHIP_FIXED,
+        CHANGE_IN_PROGRESS, QUORUM_AT_RISK, and those of TransferLeadership.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -262,7 +265,8 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ClusterService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Reports on the cluster, and manages its members, leader, clock, time zone database and backups.
+    """
 
     @staticmethod
     def GetStatus(request,

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class FenceServiceStub(object):
-    """Any node answers; a node that does not lead forwards once.
+    """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 
     def __init__(self, channel):
@@ -48,20 +48,21 @@ class FenceServiceStub(object):
 
 
 class FenceServiceServicer(object):
-    """Any node answers; a node that does not lead forwards once.
+    """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 
     def AdvanceFence(self, request, context):
-        """Raises the fence of a resource to the token of a run's live lease, or confirms it there.
-        FAILED_PRECONDITION: FENCED, when the lease is over, or a higher token or the same one of another
-        run was shown before. RESOURCE_EXHAUSTED: QUOTA_EXCEEDED, with too many resources.
+        """Raises a resource's fence to the token of a live lease, or confirms that it is there. Fails
+        with FAILED_PRECONDITION (FENCED) if the lease has ended, or if the fence has a higher token or
+        the same token from another run. Fails with RESOURCE_EXHAUSTED (QUOTA_EXCEEDED) if there are
+        too many fences.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetFence(self, request, context):
-        """The highest token that was shown for a resource, strongly consistent unless `stale_ok`.
+        """Returns a resource's fence. The read is strongly consistent unless `stale_ok` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -89,7 +90,7 @@ def add_FenceServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class FenceService(object):
-    """Any node answers; a node that does not lead forwards once.
+    """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 
     @staticmethod

@@ -30,32 +30,33 @@ class _OverlapPolicy:
 class _OverlapPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OverlapPolicy.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     OVERLAP_POLICY_UNSPECIFIED: _OverlapPolicy.ValueType  # 0
-    """As configured in `scheduler.overlap`; shipped: QUEUE_ONE."""
+    """Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE."""
     OVERLAP_POLICY_SKIP: _OverlapPolicy.ValueType  # 1
-    """While one runs, further occurrences are recorded as skipped."""
+    """Record the occurrence as skipped."""
     OVERLAP_POLICY_QUEUE_ONE: _OverlapPolicy.ValueType  # 2
-    """While one runs, one waits and covers whatever else comes due."""
+    """Keep one pending run, which also covers any later occurrences."""
     OVERLAP_POLICY_QUEUE_ALL: _OverlapPolicy.ValueType  # 3
-    """Each waits its turn; beyond 100 waiting, the last one covers the rest."""
+    """Queue a run for each occurrence. Once 100 are pending, the last one covers the rest."""
     OVERLAP_POLICY_CANCEL_RUNNING: _OverlapPolicy.ValueType  # 4
-    """The running one is cancelled; the new one starts when it has ended."""
+    """Cancel the earlier run, and start the new one when it has ended."""
     OVERLAP_POLICY_ALLOW: _OverlapPolicy.ValueType  # 5
-    """Runs of the job may overlap."""
+    """Let runs execute concurrently."""
 
-class OverlapPolicy(_OverlapPolicy, metaclass=_OverlapPolicyEnumTypeWrapper): ...
+class OverlapPolicy(_OverlapPolicy, metaclass=_OverlapPolicyEnumTypeWrapper):
+    """What happens to an occurrence while an earlier run of the job is unfinished."""
 
 OVERLAP_POLICY_UNSPECIFIED: OverlapPolicy.ValueType  # 0
-"""As configured in `scheduler.overlap`; shipped: QUEUE_ONE."""
+"""Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE."""
 OVERLAP_POLICY_SKIP: OverlapPolicy.ValueType  # 1
-"""While one runs, further occurrences are recorded as skipped."""
+"""Record the occurrence as skipped."""
 OVERLAP_POLICY_QUEUE_ONE: OverlapPolicy.ValueType  # 2
-"""While one runs, one waits and covers whatever else comes due."""
+"""Keep one pending run, which also covers any later occurrences."""
 OVERLAP_POLICY_QUEUE_ALL: OverlapPolicy.ValueType  # 3
-"""Each waits its turn; beyond 100 waiting, the last one covers the rest."""
+"""Queue a run for each occurrence. Once 100 are pending, the last one covers the rest."""
 OVERLAP_POLICY_CANCEL_RUNNING: OverlapPolicy.ValueType  # 4
-"""The running one is cancelled; the new one starts when it has ended."""
+"""Cancel the earlier run, and start the new one when it has ended."""
 OVERLAP_POLICY_ALLOW: OverlapPolicy.ValueType  # 5
-"""Runs of the job may overlap."""
+"""Let runs execute concurrently."""
 Global___OverlapPolicy: _TypeAlias = OverlapPolicy  # noqa: Y015
 
 class _MisfirePolicy:
@@ -65,24 +66,25 @@ class _MisfirePolicy:
 class _MisfirePolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MisfirePolicy.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     MISFIRE_POLICY_UNSPECIFIED: _MisfirePolicy.ValueType  # 0
-    """As configured in `scheduler.misfire`; shipped: LATEST."""
+    """Use the cluster's `scheduler.misfire`, which defaults to LATEST."""
     MISFIRE_POLICY_LATEST: _MisfirePolicy.ValueType  # 1
-    """One late run that covers all that were missed."""
+    """Create one late run that covers them all."""
     MISFIRE_POLICY_ALL: _MisfirePolicy.ValueType  # 2
-    """The newest `catchup_limit` run, each by itself; older ones are recorded as missed."""
+    """Create a run for each of the newest `catchup_limit`, and record older ones as missed."""
     MISFIRE_POLICY_SKIP: _MisfirePolicy.ValueType  # 3
-    """Recorded as missed."""
+    """Record them as missed."""
 
-class MisfirePolicy(_MisfirePolicy, metaclass=_MisfirePolicyEnumTypeWrapper): ...
+class MisfirePolicy(_MisfirePolicy, metaclass=_MisfirePolicyEnumTypeWrapper):
+    """What happens to occurrences that are noticed later than the job's `misfire_grace`."""
 
 MISFIRE_POLICY_UNSPECIFIED: MisfirePolicy.ValueType  # 0
-"""As configured in `scheduler.misfire`; shipped: LATEST."""
+"""Use the cluster's `scheduler.misfire`, which defaults to LATEST."""
 MISFIRE_POLICY_LATEST: MisfirePolicy.ValueType  # 1
-"""One late run that covers all that were missed."""
+"""Create one late run that covers them all."""
 MISFIRE_POLICY_ALL: MisfirePolicy.ValueType  # 2
-"""The newest `catchup_limit` run, each by itself; older ones are recorded as missed."""
+"""Create a run for each of the newest `catchup_limit`, and record older ones as missed."""
 MISFIRE_POLICY_SKIP: MisfirePolicy.ValueType  # 3
-"""Recorded as missed."""
+"""Record them as missed."""
 Global___MisfirePolicy: _TypeAlias = MisfirePolicy  # noqa: Y015
 
 class _DstGap:
@@ -92,22 +94,29 @@ class _DstGap:
 class _DstGapEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DstGap.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     DST_GAP_UNSPECIFIED: _DstGap.ValueType  # 0
-    """Fixed-time schedules: NEXT for gaps up to 3 hours, else SKIP; interval-like ones: SKIP."""
+    """NEXT for fixed-time schedules and gaps of up to 3 hours. SKIP for longer gaps and for
+    interval-like schedules.
+    """
     DST_GAP_SKIP: _DstGap.ValueType  # 1
+    """Do not fire."""
     DST_GAP_NEXT: _DstGap.ValueType  # 2
-    """Once at the first instant after the gap."""
+    """Fire once, at the first instant after the gap."""
     DST_GAP_SHIFT: _DstGap.ValueType  # 3
-    """Later by the gap's length."""
+    """Fire later by the length of the gap."""
 
-class DstGap(_DstGap, metaclass=_DstGapEnumTypeWrapper): ...
+class DstGap(_DstGap, metaclass=_DstGapEnumTypeWrapper):
+    """What happens to a local time that a clock change skips."""
 
 DST_GAP_UNSPECIFIED: DstGap.ValueType  # 0
-"""Fixed-time schedules: NEXT for gaps up to 3 hours, else SKIP; interval-like ones: SKIP."""
+"""NEXT for fixed-time schedules and gaps of up to 3 hours. SKIP for longer gaps and for
+interval-like schedules.
+"""
 DST_GAP_SKIP: DstGap.ValueType  # 1
+"""Do not fire."""
 DST_GAP_NEXT: DstGap.ValueType  # 2
-"""Once at the first instant after the gap."""
+"""Fire once, at the first instant after the gap."""
 DST_GAP_SHIFT: DstGap.ValueType  # 3
-"""Later by the gap's length."""
+"""Fire later by the length of the gap."""
 Global___DstGap: _TypeAlias = DstGap  # noqa: Y015
 
 class _DstFold:
@@ -117,15 +126,16 @@ class _DstFold:
 class _DstFoldEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DstFold.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     DST_FOLD_UNSPECIFIED: _DstFold.ValueType  # 0
-    """Fixed-time schedules: FIRST; interval-like ones: BOTH."""
+    """FIRST for fixed-time schedules, and BOTH for interval-like schedules."""
     DST_FOLD_FIRST: _DstFold.ValueType  # 1
     DST_FOLD_SECOND: _DstFold.ValueType  # 2
     DST_FOLD_BOTH: _DstFold.ValueType  # 3
 
-class DstFold(_DstFold, metaclass=_DstFoldEnumTypeWrapper): ...
+class DstFold(_DstFold, metaclass=_DstFoldEnumTypeWrapper):
+    """Which instant fires when a clock change repeats a local time."""
 
 DST_FOLD_UNSPECIFIED: DstFold.ValueType  # 0
-"""Fixed-time schedules: FIRST; interval-like ones: BOTH."""
+"""FIRST for fixed-time schedules, and BOTH for interval-like schedules."""
 DST_FOLD_FIRST: DstFold.ValueType  # 1
 DST_FOLD_SECOND: DstFold.ValueType  # 2
 DST_FOLD_BOTH: DstFold.ValueType  # 3
@@ -138,23 +148,23 @@ class _AfterCondition:
 class _AfterConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AfterCondition.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     AFTER_CONDITION_UNSPECIFIED: _AfterCondition.ValueType  # 0
-    """SUCCESS."""
+    """The same as SUCCESS."""
     AFTER_CONDITION_SUCCESS: _AfterCondition.ValueType  # 1
     AFTER_CONDITION_FAILURE: _AfterCondition.ValueType  # 2
-    """Attempts used up, or an error that repeating cannot help."""
+    """The run used all its attempts or had a non-retryable error."""
     AFTER_CONDITION_ANY: _AfterCondition.ValueType  # 3
-    """However it ended, cancelled too."""
+    """Any outcome, including cancellation."""
 
 class AfterCondition(_AfterCondition, metaclass=_AfterConditionEnumTypeWrapper):
-    """After which ends of a run its dependants run."""
+    """Which outcomes of an upstream run start the dependent job."""
 
 AFTER_CONDITION_UNSPECIFIED: AfterCondition.ValueType  # 0
-"""SUCCESS."""
+"""The same as SUCCESS."""
 AFTER_CONDITION_SUCCESS: AfterCondition.ValueType  # 1
 AFTER_CONDITION_FAILURE: AfterCondition.ValueType  # 2
-"""Attempts used up, or an error that repeating cannot help."""
+"""The run used all its attempts or had a non-retryable error."""
 AFTER_CONDITION_ANY: AfterCondition.ValueType  # 3
-"""However it ended, cancelled too."""
+"""Any outcome, including cancellation."""
 Global___AfterCondition: _TypeAlias = AfterCondition  # noqa: Y015
 
 class _OnExcluded:
@@ -164,26 +174,26 @@ class _OnExcluded:
 class _OnExcludedEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnExcluded.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     ON_EXCLUDED_UNSPECIFIED: _OnExcluded.ValueType  # 0
-    """SKIP."""
+    """The same as SKIP."""
     ON_EXCLUDED_SKIP: _OnExcluded.ValueType  # 1
-    """Recorded as skipped, `excluded`."""
+    """Record it as skipped, with the reason `excluded`."""
     ON_EXCLUDED_NEXT: _OnExcluded.ValueType  # 2
-    """Due at the next instant that is not excluded; its name stays. Of those that meet there, the
-    first are occurrences of their own and the last one covers the rest, so that there are at most
-    100, or `catchup_limit` if that is lower.
+    """Make it due at the next instant that is not excluded. It keeps its name. At most 100
+    occurrences, or `catchup_limit` if lower, move to one instant; the last of them covers any
+    others.
     """
 
 class OnExcluded(_OnExcluded, metaclass=_OnExcludedEnumTypeWrapper):
-    """What becomes of an occurrence whose nominal time is excluded by a calendar."""
+    """What happens to an occurrence whose nominal time a calendar excludes."""
 
 ON_EXCLUDED_UNSPECIFIED: OnExcluded.ValueType  # 0
-"""SKIP."""
+"""The same as SKIP."""
 ON_EXCLUDED_SKIP: OnExcluded.ValueType  # 1
-"""Recorded as skipped, `excluded`."""
+"""Record it as skipped, with the reason `excluded`."""
 ON_EXCLUDED_NEXT: OnExcluded.ValueType  # 2
-"""Due at the next instant that is not excluded; its name stays. Of those that meet there, the
-first are occurrences of their own and the last one covers the rest, so that there are at most
-100, or `catchup_limit` if that is lower.
+"""Make it due at the next instant that is not excluded. It keeps its name. At most 100
+occurrences, or `catchup_limit` if lower, move to one instant; the last of them covers any
+others.
 """
 Global___OnExcluded: _TypeAlias = OnExcluded  # noqa: Y015
 
@@ -195,26 +205,26 @@ class _OccurrenceOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Occ
     DESCRIPTOR: _descriptor.EnumDescriptor
     OCCURRENCE_OUTCOME_UNSPECIFIED: _OccurrenceOutcome.ValueType  # 0
     OCCURRENCE_OUTCOME_RUN: _OccurrenceOutcome.ValueType  # 1
-    """Each has a run of its own."""
+    """Each has its own run."""
     OCCURRENCE_OUTCOME_COALESCED: _OccurrenceOutcome.ValueType  # 2
     """Covered by the run named in `run`."""
     OCCURRENCE_OUTCOME_SKIPPED: _OccurrenceOutcome.ValueType  # 3
-    """Not run, as a policy says; `reason` tells which."""
+    """Not run because of the policy named in `reason`."""
     OCCURRENCE_OUTCOME_MISSED: _OccurrenceOutcome.ValueType  # 4
-    """Noticed too late for the misfire policy."""
+    """Noticed late, and not run under the misfire policy."""
 
 class OccurrenceOutcome(_OccurrenceOutcome, metaclass=_OccurrenceOutcomeEnumTypeWrapper):
-    """How the nominal times of a range were decided."""
+    """The outcome of the nominal times in a range."""
 
 OCCURRENCE_OUTCOME_UNSPECIFIED: OccurrenceOutcome.ValueType  # 0
 OCCURRENCE_OUTCOME_RUN: OccurrenceOutcome.ValueType  # 1
-"""Each has a run of its own."""
+"""Each has its own run."""
 OCCURRENCE_OUTCOME_COALESCED: OccurrenceOutcome.ValueType  # 2
 """Covered by the run named in `run`."""
 OCCURRENCE_OUTCOME_SKIPPED: OccurrenceOutcome.ValueType  # 3
-"""Not run, as a policy says; `reason` tells which."""
+"""Not run because of the policy named in `reason`."""
 OCCURRENCE_OUTCOME_MISSED: OccurrenceOutcome.ValueType  # 4
-"""Noticed too late for the misfire policy."""
+"""Noticed late, and not run under the misfire policy."""
 Global___OccurrenceOutcome: _TypeAlias = OccurrenceOutcome  # noqa: Y015
 
 class _AuditFaultKind:
@@ -227,15 +237,15 @@ class _AuditFaultKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AuditF
     AUDIT_FAULT_KIND_HOLE: _AuditFaultKind.ValueType  # 1
     """Nominal times without an outcome."""
     AUDIT_FAULT_KIND_EXTRA: _AuditFaultKind.ValueType  # 2
-    """An outcome for what is no nominal time."""
+    """An outcome for a time that is not in the schedule."""
     AUDIT_FAULT_KIND_REPEATED: _AuditFaultKind.ValueType  # 3
-    """A second outcome."""
+    """More than one outcome for a nominal time."""
     AUDIT_FAULT_KIND_VERSION: _AuditFaultKind.ValueType  # 4
-    """Decided under another version than the one that governed it."""
+    """Decided under the wrong version of the job."""
     AUDIT_FAULT_KIND_COUNT: _AuditFaultKind.ValueType  # 5
-    """A range that counts other than what it holds."""
+    """A range whose count differs from its number of nominal times."""
     AUDIT_FAULT_KIND_EXCLUSION: _AuditFaultKind.ValueType  # 6
-    """Said to be excluded, or not, other than the calendars say."""
+    """The ledger and the calendars disagree about whether a time is excluded."""
     AUDIT_FAULT_KIND_MATCHER: _AuditFaultKind.ValueType  # 7
     """The cron matcher and croniter disagree about a local time."""
 
@@ -245,21 +255,23 @@ AUDIT_FAULT_KIND_UNSPECIFIED: AuditFaultKind.ValueType  # 0
 AUDIT_FAULT_KIND_HOLE: AuditFaultKind.ValueType  # 1
 """Nominal times without an outcome."""
 AUDIT_FAULT_KIND_EXTRA: AuditFaultKind.ValueType  # 2
-"""An outcome for what is no nominal time."""
+"""An outcome for a time that is not in the schedule."""
 AUDIT_FAULT_KIND_REPEATED: AuditFaultKind.ValueType  # 3
-"""A second outcome."""
+"""More than one outcome for a nominal time."""
 AUDIT_FAULT_KIND_VERSION: AuditFaultKind.ValueType  # 4
-"""Decided under another version than the one that governed it."""
+"""Decided under the wrong version of the job."""
 AUDIT_FAULT_KIND_COUNT: AuditFaultKind.ValueType  # 5
-"""A range that counts other than what it holds."""
+"""A range whose count differs from its number of nominal times."""
 AUDIT_FAULT_KIND_EXCLUSION: AuditFaultKind.ValueType  # 6
-"""Said to be excluded, or not, other than the calendars say."""
+"""The ledger and the calendars disagree about whether a time is excluded."""
 AUDIT_FAULT_KIND_MATCHER: AuditFaultKind.ValueType  # 7
 """The cron matcher and croniter disagree about a local time."""
 Global___AuditFaultKind: _TypeAlias = AuditFaultKind  # noqa: Y015
 
 @_typing.final
 class Job(_message.Message):
+    """A stored definition of what to run and when."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -332,168 +344,188 @@ class Job(_message.Message):
     LAST_RUN_TIME_FIELD_NUMBER: _builtins.int
     PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """`{namespace}/{job}`, each part `[a-z0-9][a-z0-9._-]{0,62}`; namespace `default` may be left out."""
+    """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
+    `[a-z0-9][a-z0-9._-]{0,62}`.
+    """
     uid: _builtins.int
-    """Log index of its creation. Out."""
+    """Output only. The log index of the job's creation."""
     etag: _builtins.int
-    """Log index of its last change; send it back to refuse a change made in between. Out."""
+    """The log index of the job's last change, set by the server. Send it back in an update to detect
+    concurrent changes.
+    """
     queue: _builtins.str
-    """`[a-z0-9][a-z0-9._-]{0,62}`; default `default`."""
+    """The queue that routes its runs to workers. Matches `[a-z0-9][a-z0-9._-]{0,62}`. Default:
+    `default`.
+    """
     handler: _builtins.str
-    """Name of the code that a worker runs, 1..128 of `[A-Za-z0-9._:-]`. Required."""
+    """Required. The name of the code that a worker runs: 1 to 128 characters from `[A-Za-z0-9._:-]`."""
     payload: _builtins.bytes
-    """Given to the handler; at most 256 KiB."""
+    """The handler's input. At most `limits.payload`, which defaults to 256 KiB."""
     content_type: _builtins.str
-    """Default `application/json`."""
+    """The media type of `payload`, at most 128 characters. Default: `application/json`."""
     priority: _builtins.int
-    """0 (low)..9 (high); unset: 5."""
+    """0 (lowest) to 9 (highest). Default: 5."""
     overlap_policy: Global___OverlapPolicy.ValueType
-    """What happens to an occurrence while an earlier run is under way."""
+    """What happens to an occurrence while an earlier run is unfinished."""
     misfire_policy: Global___MisfirePolicy.ValueType
     """What happens to occurrences that are noticed later than `misfire_grace`."""
     catchup_limit: _builtins.int
-    """For MISFIRE_POLICY_ALL; default 100, 1..1000."""
+    """The most occurrences that MISFIRE_POLICY_ALL runs, 1 to 1,000. Default: 100."""
     paused: _builtins.bool
-    """Out: PauseJob and ResumeJob set it."""
+    """Output only. Set by PauseJob and cleared by ResumeJob."""
     pause_note: _builtins.str
-    """Why, as given to PauseJob. Out."""
+    """Output only. The note given to PauseJob."""
     active_run_count: _builtins.int
-    """Runs that are PENDING, LEASED or in RETRY_WAIT. Out."""
+    """Output only. The number of runs that are PENDING, LEASED or in RETRY_WAIT."""
     max_runs: _builtins.int
-    """The job is finished when this many occurrences ran or were covered; default 0: no end.
-    Skipped and missed ones do not count. A late run that reaches it may cover more.
+    """The job finishes once this many occurrences have run or been covered by a run. Skipped and
+    missed occurrences do not count. A late run that reaches the limit can cover more. At most
+    1,000,000,000. Default: 0, no limit.
     """
     finished: _builtins.bool
-    """It has schedules, and no nominal time will come any more: all are past their end, or `max_runs`
-    is used up. Out.
+    """Output only. The job has schedules but will not fire again, because they have all ended or it
+    has reached `max_runs`.
     """
     occurrence_run_count: _builtins.int
-    """Occurrences that ran or were covered, over all versions of the definition. Out."""
+    """Output only. The number of occurrences that ran or were covered, across all versions of the
+    job.
+    """
     max_concurrent_runs: _builtins.int
-    """Runs of the job that may be held by workers at once; default 0: any number, up to 1000000. Beside
-    it `overlap_policy` holds, which by default lets one run at a time.
+    """The most runs of this job that can be leased at once, up to 1,000,000. `overlap_policy` also
+    applies, and by default allows only one. Default: 0, no limit.
     """
     concurrency_key: _builtins.str
-    """Runs of all jobs of the namespace that name the same key are counted together; default none.
-    `[A-Za-z0-9._:-]{1,63}`.
+    """Jobs in a namespace that have the same key share the limit `max_concurrent_per_key`. Matches
+    `[A-Za-z0-9._:-]{1,63}`. Default: none.
     """
     max_concurrent_per_key: _builtins.int
-    """Runs with this key that may be held at once; default 1 beside a key, 1..1000000. Where jobs say
-    different numbers, the lowest counts.
+    """The most runs with this concurrency key that can be leased at once, 1 to 1,000,000. If jobs
+    give different limits, the lowest applies. Default: 1 if there is a key.
     """
     dead_letter_count: _builtins.int
-    """Runs that are kept as FAILED: attempts used up, or an error that repeating cannot help. Out."""
+    """Output only. The number of retained runs that ended as FAILED."""
     waits_for: _builtins.str
-    """Why the oldest waiting run of the job waits, for people; from GetJob alone. Out."""
+    """Output only. Why the job's oldest waiting run has not started, as text. Only GetJob sets it."""
     on_excluded: Global___OnExcluded.ValueType
-    """What becomes of an occurrence whose nominal time one of them excludes."""
+    """What happens to an occurrence that one of `exclusions` excludes."""
     exclusion_note: _builtins.str
-    """For people: the job waits for a change of a calendar to reach it, or nothing is left that its
-    calendars allow; else empty. Out.
+    """Output only. A message if the job is waiting for a calendar change to reach it, or if its
+    calendars exclude all its future occurrences. Otherwise empty.
     """
     dropped_event_count: _builtins.int
-    """Events that it was not told of, as 1,000 of its runs had not ended. Out."""
+    """Output only. The number of events dropped because the subscription had 1,000 unfinished runs."""
     description: _builtins.str
-    """What the job is for; at most 1,024 characters. Default: empty."""
+    """What the job is for. At most 1,024 characters. Default: empty."""
     last_run: _builtins.str
-    """Name of the retained run that finished last; empty if there is none. Out."""
+    """Output only. The name of the retained run that finished last. Empty if there is none."""
     last_run_state: _run_pb2.RunState.ValueType
-    """SUCCEEDED, FAILED or CANCELLED; unspecified without a `last_run`. Out."""
+    """Output only. SUCCEEDED, FAILED or CANCELLED. Unspecified if there is no `last_run`."""
     payload_hidden: _builtins.bool
-    """`payload` was removed because the caller is only a viewer. Writes reject such a copy. Out."""
+    """Output only. `payload` was removed because the caller is only a viewer. Writes reject a job
+    with this field set.
+    """
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
-        """0..16; none: runs only when triggered. Times where several meet are one occurrence."""
+        """At most 16. A job without schedules runs only on demand. A time that several schedules name is
+        one occurrence.
+        """
 
     @_builtins.property
     def retry_policy(self) -> Global___RetryPolicy:
-        """When a failed attempt is tried again."""
+        """How failed attempts are retried."""
 
     @_builtins.property
     def attempt_timeout(self) -> _duration_pb2.Duration:
-        """Longest time of one attempt; default 24 h, 1 s..31 days."""
+        """The maximum duration of one attempt, 1 second to 31 days. Default: 24 hours."""
 
     @_builtins.property
     def lease_duration(self) -> _duration_pb2.Duration:
-        """Default as configured in `leases.default`, shipped 30 s; 1 s..1 h."""
+        """How long a lease lasts without a heartbeat, 1 second to 1 hour. Default: the cluster's
+        `leases.default`, which defaults to 30 seconds.
+        """
 
     @_builtins.property
     def misfire_grace(self) -> _duration_pb2.Duration:
-        """How late an occurrence may be noticed and still count as on time; default 60 s, 0..31 days."""
+        """How late an occurrence can be noticed and still count as on time, 0 to 31 days. Default: the
+        cluster's `scheduler.misfire_grace`, which defaults to 60 seconds.
+        """
 
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """For people and filters; at most 32, keys and values up to 63 characters."""
+        """Labels for filtering. At most 32, with keys and values of up to 63 characters."""
 
     @_builtins.property
     def jitter(self) -> _duration_pb2.Duration:
-        """Spread over this window by a stable offset of the job's name; nominal times stay. Default 0; 0..24 h."""
+        """Delays each run by a fixed offset within this window, derived from the job's name. Nominal
+        times do not change. 0 to 24 hours. Default: 0.
+        """
 
     @_builtins.property
     def next_fire_time(self) -> _timestamp_pb2.Timestamp:
-        """Next nominal time; unset when there is none or the job is paused. Out."""
+        """Output only. The next nominal time. Unset if there is none or the job is paused."""
 
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp:
-        """Out."""
+        """Output only. When the job was created."""
 
     @_builtins.property
     def update_time(self) -> _timestamp_pb2.Timestamp:
-        """Out."""
+        """Output only. When the job was last changed."""
 
     @_builtins.property
     def mark_time(self) -> _timestamp_pb2.Timestamp:
-        """Every nominal time up to here is decided. Out."""
+        """Output only. Every nominal time up to this one has been decided."""
 
     @_builtins.property
     def after(self) -> _containers.RepeatedCompositeFieldContainer[Global___After]:
-        """Jobs after whose runs this one runs, at most 16; each end of one of theirs makes a run of this
-        job, whether or not it is paused. A deleted job starts nothing.
+        """Upstream jobs, at most 16. Each upstream run that ends with a matching outcome creates a run of
+        this job, even while this job is paused. A deleted upstream job starts no runs.
         """
 
     @_builtins.property
     def must_succeed_within(self) -> _duration_pb2.Duration:
-        """An alert is raised if no run of the job succeeds for so long, whatever the cause, also while the
-        job is paused; default 0: never. 1 s..400 days.
+        """Raises an alert if no run succeeds for this long, for any reason, including a pause. 1 second
+        to 400 days. Default: 0, no alert.
         """
 
     @_builtins.property
     def last_success_time(self) -> _timestamp_pb2.Timestamp:
-        """Kept for jobs with `must_succeed_within` alone. Out."""
+        """Output only. When a run last succeeded. Tracked only for jobs with `must_succeed_within`."""
 
     @_builtins.property
     def alert(self) -> Global___JobAlert:
-        """Set when the job has not succeeded in time, until a run succeeds or `must_succeed_within` is
-        edited. Also set while the leader cannot plan the job. Out.
+        """Output only. Set when the job has not succeeded in time, until a run succeeds or
+        `must_succeed_within` is edited. Also set while the leader cannot plan the job.
         """
 
     @_builtins.property
     def start_deadline(self) -> _duration_pb2.Duration:
-        """A run that nobody was given so long after the due time of the newest occurrence it covers is
-        never started: it ends as CANCELLED, and the ledger says SKIPPED, `deadline`. Unset: none;
-        1 s..31 days. A job with an `at` that is already later than that is refused.
+        """A run that is not leased within this time is never started. The time counts from the due time
+        of the newest occurrence that the run covers. The run ends as CANCELLED, and the ledger records
+        SKIPPED with the reason `deadline`. A job whose `at` time is already past this deadline is
+        rejected. 1 second to 31 days. Default: no deadline.
         """
 
     @_builtins.property
     def exclusions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Exclusion calendars of the job's namespace, `{namespace}/{calendar}` or `{calendar}`; at most 8.
-        They must exist. See calendar.proto.
+        """Exclusion calendars, as `{namespace}/{calendar}` or `{calendar}`. At most 8. They must exist in
+        the job's namespace.
         """
 
     @_builtins.property
     def notify(self) -> Global___Notify:
-        """Makes the job a subscription: each event that it asks for makes a run of it, in the log entry
-        that caused the event. A subscription has no schedules, `after` or `must_succeed_within`, no job
-        runs after it, and nothing that happens to it is an event. By default its runs overlap.
+        """Makes the job a subscription. Each matching event creates a run, in the log entry that caused
+        the event. A subscription cannot have schedules, `after` or `must_succeed_within`, cannot be an
+        upstream job, and causes no events itself. Its runs overlap by default.
         """
 
     @_builtins.property
     def last_dropped_event_time(self) -> _timestamp_pb2.Timestamp:
-        """The last of them. Out."""
+        """Output only. When an event was last dropped."""
 
     @_builtins.property
     def last_run_time(self) -> _timestamp_pb2.Timestamp:
-        """When `last_run` finished. Out."""
+        """Output only. When `last_run` finished."""
 
     def __init__(
         self,
@@ -560,7 +592,7 @@ Global___Job: _TypeAlias = Job  # noqa: Y015
 
 @_typing.final
 class Notify(_message.Message):
-    """Which events of which jobs a subscription is told of. While it is paused it is told of none."""
+    """Selects the events that a subscription receives. A paused subscription receives none."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -568,12 +600,12 @@ class Notify(_message.Message):
     JOBS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
-        """Default: all but ATTEMPT_FAILED."""
+        """The kinds of event. Default: all except ATTEMPT_FAILED."""
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Jobs of its own namespace, `{namespace}/{job}` or `{job}`, which need not exist yet; at most 100.
-        Default: all of the namespace.
+        """Jobs in the subscription's namespace, as `{namespace}/{job}` or `{job}`. At most 100. They need
+        not exist yet. Default: every job in the namespace.
         """
 
     def __init__(
@@ -600,12 +632,12 @@ class JobAlert(_message.Message):
     LOG_INDEX_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     log_index: _builtins.int
-    """Log index of the entry that raised it; 0 for a planning failure, which only the leader knows."""
+    """The log index of the entry that raised it. 0 for a planning failure, which is not replicated."""
     message: _builtins.str
-    """For people."""
+    """A description of the problem."""
     @_builtins.property
     def raise_time(self) -> _timestamp_pb2.Timestamp:
-        """When it was noticed."""
+        """When the alert was raised."""
 
     def __init__(
         self,
@@ -624,18 +656,20 @@ Global___JobAlert: _TypeAlias = JobAlert  # noqa: Y015
 
 @_typing.final
 class After(_message.Message):
-    """Makes a job run after each run of another one that ended so, by one log entry with that end."""
+    """A dependency on an upstream job. The log entry that ends the upstream run creates the dependent
+    run.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     JOB_FIELD_NUMBER: _builtins.int
     CONDITION_FIELD_NUMBER: _builtins.int
     job: _builtins.str
-    """Full name, or without its namespace that of `default`. Must exist when it is first named, and
-    must not come, directly or through others, after the job that names it.
+    """The upstream job, as `{namespace}/{job}`, or `{job}` in the namespace `default`. It must exist
+    when the dependency is added, and must not create a cycle.
     """
     condition: Global___AfterCondition.ValueType
-    """After which ends; default: success."""
+    """Which outcomes start the dependent job. Default: success."""
     def __init__(
         self,
         *,
@@ -652,6 +686,8 @@ Global___After: _TypeAlias = After  # noqa: Y015
 
 @_typing.final
 class Schedule(_message.Message):
+    """When a job fires. Set exactly one of `cron`, `every` and `at`."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     CRON_FIELD_NUMBER: _builtins.int
@@ -663,30 +699,33 @@ class Schedule(_message.Message):
     START_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
     cron: _builtins.str
-    """5 fields (minute hour day month weekday), or 6 with seconds first; at most 256 characters.
-    `@every 2w from 2027-03-01T09:00` repeats a local time every N days (d) or weeks (w).
+    """A cron expression of 5 fields (minute, hour, day, month, weekday), or 6 with seconds first.
+    At most 256 characters. The form `@every 2w from 2027-03-01T09:00` repeats a local time every
+    N days (d) or weeks (w).
     """
     time_zone: _builtins.str
-    """IANA key for `cron`; default UTC, never the server's own zone."""
+    """The IANA time zone of `cron`. Default: UTC, regardless of the server's time zone."""
     dst_gap: Global___DstGap.ValueType
-    """For times that the clock skips."""
+    """What happens to a local time that a clock change skips."""
     dst_fold: Global___DstFold.ValueType
-    """For times that the clock shows twice."""
+    """Which instant fires when a clock change repeats a local time."""
     @_builtins.property
     def every(self) -> _duration_pb2.Duration:
-        """At least 1 s, in whole seconds; counted from `start_time`, else from the job's creation."""
+        """A fixed interval in whole seconds, at least 1. It counts from `start_time` if set, otherwise
+        from the job's creation.
+        """
 
     @_builtins.property
     def at(self) -> _timestamp_pb2.Timestamp:
-        """Once, at this whole second; one in the past runs at once, marked late."""
+        """A single time, in whole seconds. A time in the past runs immediately and is marked late."""
 
     @_builtins.property
     def start_time(self) -> _timestamp_pb2.Timestamp:
-        """No nominal time before; and the anchor of `every`."""
+        """The schedule does not fire before this time. It is also the origin of `every`."""
 
     @_builtins.property
     def end_time(self) -> _timestamp_pb2.Timestamp:
-        """No nominal time after."""
+        """The schedule does not fire after this time."""
 
     def __init__(
         self,
@@ -712,6 +751,10 @@ Global___Schedule: _TypeAlias = Schedule  # noqa: Y015
 
 @_typing.final
 class RetryPolicy(_message.Message):
+    """Retries with exponential backoff. The cluster's `retry` settings can change the defaults given
+    here.
+    """
+
     DESCRIPTOR: _descriptor.Descriptor
 
     MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
@@ -720,20 +763,20 @@ class RetryPolicy(_message.Message):
     MAX_BACKOFF_FIELD_NUMBER: _builtins.int
     NON_RETRYABLE_ERRORS_FIELD_NUMBER: _builtins.int
     max_attempts: _builtins.int
-    """With the first; default 3, 1..1000."""
+    """Attempts per run, including the first, 1 to 1,000. Default: 3."""
     backoff_multiplier: _builtins.float
-    """Each wait is this many times the one before; default 2, 1..100."""
+    """The factor by which each delay grows, 1 to 100. Default: 2."""
     @_builtins.property
     def initial_backoff(self) -> _duration_pb2.Duration:
-        """Wait before the second attempt; default 10 s."""
+        """The delay before the second attempt, at most 31 days. Default: 10 seconds."""
 
     @_builtins.property
     def max_backoff(self) -> _duration_pb2.Duration:
-        """Longest wait; default 1 h."""
+        """The longest delay, at most 31 days. Default: 1 hour."""
 
     @_builtins.property
     def non_retryable_errors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Kinds of error after which there is no further attempt; at most 32."""
+        """Values of `AttemptError.kind` that fail the run without a retry. At most 32."""
 
     def __init__(
         self,
@@ -760,12 +803,14 @@ class CreateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    """1..64 of [A-Za-z0-9_-]; makes a repeat harmless for 24 hours. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     validate_only: _builtins.bool
-    """Check everything, store nothing."""
+    """Validate the request without changing anything. Default: false."""
     @_builtins.property
     def job(self) -> Global___Job:
-        """Required."""
+        """Required. The job to create."""
 
     def __init__(
         self,
@@ -789,7 +834,7 @@ class CreateJobResponse(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
-        """As it is now."""
+        """The current state of the job."""
 
     def __init__(
         self,
@@ -813,14 +858,18 @@ class UpdateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     allow_missing: _builtins.bool
-    """Create the job when there is none."""
+    """Create the job if it does not exist."""
     request_id: _builtins.str
-    """See CreateJobRequest."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     validate_only: _builtins.bool
-    """Check everything, change nothing. Default: no."""
+    """Validate the request without changing anything. Default: false."""
     @_builtins.property
     def job(self) -> Global___Job:
-        """Replaces the stored definition of `job.name` whole. A non-zero etag must be the current one."""
+        """Required. Replaces the whole definition of `job.name`. A non-zero etag must match the stored
+        one.
+        """
 
     def __init__(
         self,
@@ -846,12 +895,12 @@ class UpdateJobResponse(_message.Message):
     CREATED_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
     created: _builtins.bool
-    """There was none before."""
+    """The job did not exist before."""
     changed: _builtins.bool
-    """The definition differs from the one before; when not, nothing was written."""
+    """The definition changed. If false, nothing was written."""
     @_builtins.property
     def job(self) -> Global___Job:
-        """As it is now."""
+        """The current state of the job."""
 
     def __init__(
         self,
@@ -875,9 +924,9 @@ class GetJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -900,11 +949,11 @@ class GetJobResponse(_message.Message):
     DEPENDANTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
-        """As it is now."""
+        """The current state of the job."""
 
     @_builtins.property
     def dependants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names of the jobs that come after it (see `Job.after`), in order, the first 100. Out."""
+        """The names of the first 100 jobs that list this job in `Job.after`, sorted."""
 
     def __init__(
         self,
@@ -930,18 +979,18 @@ class ListJobsRequest(_message.Message):
     FILTER_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
-    """`{namespace}` or empty for all."""
+    """A namespace, or empty for all namespaces."""
     page_size: _builtins.int
-    """1..1000; default 100."""
+    """Maximum results per page, 1 to 1,000. Default: 100."""
     page_token: _builtins.str
-    """`next_page_token` of the page before; empty: the first page."""
+    """The `next_page_token` of the previous page. Empty for the first page."""
     filter: _builtins.str
-    """Terms joined by spaces, all of which must hold: `job=report`, `handler=shell`, `queue=default`,
-    `label.team=pay`, `paused=true`, `finished=true`, `alert=true`, `dead_letters=true`, `key=eu`
-    (of concurrency); a job is named with its namespace or without.
+    """Space-separated terms that must all match: `job=report`, `handler=shell`, `queue=default`,
+    `namespace=prod`, `label.team=pay`, `paused=true`, `finished=true`, `alert=true`,
+    `dead_letters=true` or `key=eu` (the concurrency key). The namespace in a job name is optional.
     """
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -966,10 +1015,10 @@ class ListJobsResponse(_message.Message):
     JOBS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
-        """By name."""
+        """Sorted by name."""
 
     def __init__(
         self,
@@ -994,13 +1043,15 @@ class DeleteJobRequest(_message.Message):
     CANCEL_ACTIVE_RUNS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     etag: _builtins.int
-    """0, or the current one."""
+    """If not 0, the call fails with ETAG_MISMATCH unless this is the current etag."""
     cancel_active_runs: _builtins.bool
-    """Cancel what waits or runs; without it such a job is not deleted."""
+    """Cancel the job's unfinished runs. Without this, a job that has any is not deleted."""
     request_id: _builtins.str
-    """1..64 of [A-Za-z0-9_-]; makes a repeat harmless for 24 hours. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     def __init__(
         self,
         *,
@@ -1040,11 +1091,13 @@ class PauseJobRequest(_message.Message):
     NOTE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     note: _builtins.str
-    """Who and why, for people; at most 256 characters."""
+    """A note that explains the pause. At most 256 characters."""
     request_id: _builtins.str
-    """1..64 of [A-Za-z0-9_-]; makes a repeat harmless for 24 hours. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     def __init__(
         self,
         *,
@@ -1067,7 +1120,7 @@ class PauseJobResponse(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
-        """As it is now."""
+        """The current state of the job."""
 
     def __init__(
         self,
@@ -1089,9 +1142,11 @@ class ResumeJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
-    """1..64 of [A-Za-z0-9_-]; makes a repeat harmless for 24 hours. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     def __init__(
         self,
         *,
@@ -1113,7 +1168,7 @@ class ResumeJobResponse(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
-        """As it is now."""
+        """The current state of the job."""
 
     def __init__(
         self,
@@ -1138,11 +1193,13 @@ class TriggerJobRequest(_message.Message):
     TRACEPARENT_FIELD_NUMBER: _builtins.int
     TRACESTATE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
-    """In place of the job's payload; at most 256 KiB."""
+    """Replaces the job's payload for this run. At most `limits.payload`, which defaults to 256 KiB."""
     request_id: _builtins.str
-    """Names the run: `manual-{request_id}`. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect. The run is named `manual-{request_id}`.
+    """
     traceparent: _builtins.str
     """W3C trace context for the run's attempts. Ignored if invalid, and in a repeated request."""
     tracestate: _builtins.str
@@ -1173,7 +1230,7 @@ class TriggerJobResponse(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def run(self) -> _run_pb2.Run:
-        """As it is now."""
+        """The current state of the run."""
 
     def __init__(
         self,
@@ -1199,26 +1256,24 @@ class PreviewFireTimesRequest(_message.Message):
     EXCLUSIONS_FIELD_NUMBER: _builtins.int
     ON_EXCLUDED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name of a stored job. With `schedules`, these are tried in place of its own: what recurs at an
-    interval counts from its creation.
+    """The full name of a stored job. If `schedules` is also set, they replace the job's own, and
+    intervals count from the job's creation.
     """
     count: _builtins.int
-    """1..1000; default 5."""
+    """The number of times to return, 1 to 1,000. Default: 5."""
     on_excluded: Global___OnExcluded.ValueType
-    """For `schedules`: what happens to times that a calendar excludes."""
+    """What happens to times of `schedules` that a calendar excludes."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
-        """Schedules to try; or none and `name`, the stored job to look at."""
+        """The schedules to preview. Leave empty to preview the stored job `name`."""
 
     @_builtins.property
     def after(self) -> _timestamp_pb2.Timestamp:
-        """Default: now."""
+        """Return times after this one. Default: now."""
 
     @_builtins.property
     def exclusions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Calendars to try with `schedules`, and what to do; their namespace, where they are named without
-        one, is `default`.
-        """
+        """Calendars to apply to `schedules`. A name without a namespace is in `default`."""
 
     def __init__(
         self,
@@ -1253,20 +1308,20 @@ class PreviewFireTimesResponse(_message.Message):
         SKIPPED_FIELD_NUMBER: _builtins.int
         MOVED_TO_TIME_FIELD_NUMBER: _builtins.int
         local_time: _builtins.str
-        """`2027-03-14 03:00 EDT`, in the schedule's zone."""
+        """The time in the schedule's zone, such as `2027-03-14 03:00 EDT`."""
         dst_note: _builtins.str
-        """What the zone's clock change does to it, or empty."""
+        """How a clock change affects this time. Empty if none does."""
         exclusion_note: _builtins.str
-        """It is excluded: which calendars say so and what becomes of it; else empty."""
+        """Which calendars exclude this time, and with what effect. Empty if none does."""
         skipped: _builtins.bool
-        """It is excluded and will not run."""
+        """The time is excluded and will not run."""
         @_builtins.property
         def time(self) -> _timestamp_pb2.Timestamp:
             """The nominal time."""
 
         @_builtins.property
         def moved_to_time(self) -> _timestamp_pb2.Timestamp:
-            """When it is due if it is moved; unset if it is not."""
+            """The new due time, if a calendar moves this occurrence."""
 
         def __init__(
             self,
@@ -1289,15 +1344,15 @@ class PreviewFireTimesResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def fires(self) -> _containers.RepeatedCompositeFieldContainer[Global___PreviewFireTimesResponse.Fire]:
-        """In order."""
+        """Earliest first."""
 
     @_builtins.property
     def descriptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Each schedule in words."""
+        """A description of each schedule in words."""
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What might surprise the author."""
+        """Behaviour of the schedules that may be unintended."""
 
     def __init__(
         self,
@@ -1325,20 +1380,20 @@ class ListOccurrencesRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     page_size: _builtins.int
-    """1..10000 ranges; default 1000."""
+    """Maximum ranges per page, 1 to 10,000. Default: 1,000."""
     page_token: _builtins.str
-    """`next_page_token` of the page before; empty: the first page."""
+    """The `next_page_token` of the previous page. Empty for the first page."""
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Nominal times from here on; default: as far back as the ledger goes."""
+        """The earliest nominal time, inclusive. Default: the start of the ledger."""
 
     @_builtins.property
     def to_time(self) -> _timestamp_pb2.Timestamp:
-        """Up to here, inclusive; default: the mark."""
+        """The latest nominal time, inclusive. Default: `Job.mark_time`."""
 
     def __init__(
         self,
@@ -1367,18 +1422,18 @@ class ListOccurrencesResponse(_message.Message):
     FLOOR_TIME_FIELD_NUMBER: _builtins.int
     MARK_TIME_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OccurrenceRange]:
         """Oldest first."""
 
     @_builtins.property
     def floor_time(self) -> _timestamp_pb2.Timestamp:
-        """The ledger knows every nominal time after this one."""
+        """The ledger covers every nominal time after this one, up to `mark_time`."""
 
     @_builtins.property
     def mark_time(self) -> _timestamp_pb2.Timestamp:
-        """And up to this one."""
+        """Every nominal time up to this one has been decided."""
 
     def __init__(
         self,
@@ -1398,7 +1453,7 @@ Global___ListOccurrencesResponse: _TypeAlias = ListOccurrencesResponse  # noqa: 
 
 @_typing.final
 class OccurrenceRange(_message.Message):
-    """Neighbouring nominal times of one job that were decided alike."""
+    """Consecutive nominal times of one job that have the same outcome."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1411,15 +1466,15 @@ class OccurrenceRange(_message.Message):
     JOB_VERSION_FIELD_NUMBER: _builtins.int
     LOG_INDEX_FIELD_NUMBER: _builtins.int
     count: _builtins.int
-    """Nominal times in the range: exact up to 1,000, a floor beyond."""
+    """The number of nominal times in the range. Exact up to 1,000, and a lower bound above that."""
     outcome: Global___OccurrenceOutcome.ValueType
-    """What became of each of them."""
+    """The outcome of each of them."""
     run: _builtins.str
     """The covering run, for COALESCED."""
     reason: _builtins.str
-    """`overlap`, `pause`, `deadline`, `max_runs`, `excluded` or `misfire`, for SKIPPED and MISSED."""
+    """For SKIPPED and MISSED: `overlap`, `pause`, `deadline`, `max_runs`, `excluded` or `misfire`."""
     job_version: _builtins.int
-    """Version of the definition that named these times."""
+    """The version of the job that scheduled these times."""
     log_index: _builtins.int
     """Log index of the entry that decided the last of them."""
     @_builtins.property
@@ -1460,18 +1515,18 @@ class AuditJobsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
-    """`{namespace}/{job}`, `{namespace}` or empty for all."""
+    """A job as `{namespace}/{job}`, a namespace, or empty for all jobs."""
     page_token: _builtins.str
-    """`next_page_token` of the page before; empty: the first page."""
+    """The `next_page_token` of the previous page. Empty for the first page."""
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Nominal times after this one; default: as far back as can be recomputed."""
+        """Audit nominal times after this one. Default: as far back as can be recomputed."""
 
     @_builtins.property
     def to_time(self) -> _timestamp_pb2.Timestamp:
-        """Up to here, inclusive; default: the mark."""
+        """The latest nominal time, inclusive. Default: `Job.mark_time`."""
 
     def __init__(
         self,
@@ -1497,10 +1552,10 @@ class AuditJobsResponse(_message.Message):
     AUDITS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def audits(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobAudit]:
-        """By name. A job whose audit takes several pages is on each of them."""
+        """Sorted by name. A job whose audit spans several pages appears on each of them."""
 
     def __init__(
         self,
@@ -1518,7 +1573,7 @@ Global___AuditJobsResponse: _TypeAlias = AuditJobsResponse  # noqa: Y015
 
 @_typing.final
 class JobAudit(_message.Message):
-    """What was compared of one job: the nominal times in (from_time, through_time]."""
+    """The result of auditing one job's nominal times in (from_time, through_time]."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1530,18 +1585,18 @@ class JobAudit(_message.Message):
     FAULTS_FIELD_NUMBER: _builtins.int
     NOT_CROSS_CHECKED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Of the job."""
+    """The job's name."""
     occurrence_count: _builtins.int
-    """Nominal times that the schedule names there."""
+    """The number of nominal times that the schedule has in this period."""
     fault_count: _builtins.int
-    """Differences found; the first 1,000 are in `faults`."""
+    """The number of differences found. `faults` holds the first 1,000."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Compared are nominal times after this one."""
+        """The start of the audited period, exclusive."""
 
     @_builtins.property
     def through_time(self) -> _timestamp_pb2.Timestamp:
-        """Up to this one, inclusive."""
+        """The end of the audited period, inclusive."""
 
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___AuditFault]:
@@ -1572,6 +1627,8 @@ Global___JobAudit: _TypeAlias = JobAudit  # noqa: Y015
 
 @_typing.final
 class AuditFault(_message.Message):
+    """A difference between a schedule and the ledger."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     KIND_FIELD_NUMBER: _builtins.int
@@ -1580,18 +1637,18 @@ class AuditFault(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     kind: Global___AuditFaultKind.ValueType
-    """What kind of difference."""
+    """The kind of difference."""
     count: _builtins.int
-    """Nominal times concerned; 0 where there is none."""
+    """The number of affected nominal times, which can be 0."""
     message: _builtins.str
-    """For people."""
+    """A description of the difference."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """First instant concerned."""
+        """The first affected instant."""
 
     @_builtins.property
     def to_time(self) -> _timestamp_pb2.Timestamp:
-        """Last instant concerned."""
+        """The last affected instant."""
 
     def __init__(
         self,
@@ -1619,14 +1676,16 @@ class ExplainOccurrenceRequest(_message.Message):
     LOCAL_TIME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     local_time: _builtins.str
-    """`2027-03-14T02:30[:00]`, on the clock of the job's first cron schedule, else UTC."""
+    """A local time such as `2027-03-14T02:30` or `2027-03-14T02:30:00`, in the zone of the job's
+    first cron schedule, or UTC if it has none.
+    """
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
-        """The instant to explain; this or `local_time`."""
+        """The instant to explain. Set either this or `local_time`."""
 
     def __init__(
         self,
@@ -1651,7 +1710,7 @@ class ExplainOccurrenceResponse(_message.Message):
     EXPLANATIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def explanations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Explanation]:
-        """One, or two where the clock shows the local time twice."""
+        """One explanation, or two if a clock change repeats the local time."""
 
     def __init__(
         self,
@@ -1668,6 +1727,8 @@ Global___ExplainOccurrenceResponse: _TypeAlias = ExplainOccurrenceResponse  # no
 
 @_typing.final
 class Explanation(_message.Message):
+    """Why a job did or did not run at one instant."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     TIME_FIELD_NUMBER: _builtins.int
@@ -1676,18 +1737,18 @@ class Explanation(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     STEPS_FIELD_NUMBER: _builtins.int
     is_nominal: _builtins.bool
-    """Whether it is a nominal time of the version that governed it."""
+    """It is a nominal time of the job version that applied then."""
     outcome: Global___OccurrenceOutcome.ValueType
-    """What the ledger says; unspecified while there is nothing."""
+    """The outcome in the ledger. Unspecified if there is none."""
     run: _builtins.str
-    """The run that executes or covers it, or empty."""
+    """The run that executes or covers it. Empty if there is none."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
-        """The instant that was asked for."""
+        """The instant that is explained."""
 
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___ExplanationStep]:
-        """In the order of the log."""
+        """The events that led to the outcome, in log order."""
 
     def __init__(
         self,
@@ -1716,18 +1777,18 @@ class ExplanationStep(_message.Message):
     TIME_FIELD_NUMBER: _builtins.int
     FENCING_TOKEN_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """`version`, `clock-change`, `exclusion`, `decision`, `term`, `run`, `grant`, `attempt`, `refused`, `end`,
-    `wait` or `none`; there may be further ones.
+    """`version`, `clock-change`, `exclusion`, `decision`, `term`, `run`, `grant`, `attempt`,
+    `refused`, `end`, `wait` or `none`. More kinds may be added.
     """
     text: _builtins.str
-    """For people."""
+    """A description of the step."""
     log_index: _builtins.int
-    """Log index of the entry that did it; 0: it is no event of the log."""
+    """The log index of the step, or 0 if it is not a log entry."""
     fencing_token: _builtins.int
-    """For what concerns a lease."""
+    """The fencing token, if the step concerns a lease."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
-        """Cluster time of it, where it is known."""
+        """The cluster time of the step, if known."""
 
     def __init__(
         self,
@@ -1752,7 +1813,7 @@ class ApplyJobsRequest(_message.Message):
 
     @_typing.final
     class Columns(_message.Message):
-        """Jobs, each by its place in the lists: cheaper to write and to read than a message for each."""
+        """Jobs as parallel lists, which are cheaper to encode and decode than a message per job."""
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1762,19 +1823,19 @@ class ApplyJobsRequest(_message.Message):
         PAYLOADS_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-            """As `Job.name`."""
+            """The `Job.name` of each job."""
 
         @_builtins.property
         def definitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-            """Serialized `Job`s without names and payloads; jobs that are defined alike share one."""
+            """Serialized `Job` messages without names or payloads. Jobs with identical settings share one."""
 
         @_builtins.property
         def places(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """For each job the place of its definition, from 0."""
+            """For each job, the zero-based index of its entry in `definitions`."""
 
         @_builtins.property
         def payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-            """As `Job.payload`; none at all if every one is empty."""
+            """The `Job.payload` of each job. Leave the list empty if every payload is empty."""
 
         def __init__(
             self,
@@ -1794,14 +1855,16 @@ class ApplyJobsRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     COLUMNS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    """See CreateJobRequest. One for the whole batch; a repeat holds the same jobs in the same order."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect. A retry must contain the same jobs in the same order.
+    """
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
-        """1..1000 definitions, in order; a non-zero etag must be the current one."""
+        """1 to 1,000 jobs, applied in order. A non-zero etag must match the stored one."""
 
     @_builtins.property
     def columns(self) -> Global___ApplyJobsRequest.Columns:
-        """In place of `jobs`, for nodes that have said that they read it."""
+        """An alternative to `jobs`. Use it only after a response has set `reads_columns`."""
 
     def __init__(
         self,
@@ -1831,14 +1894,14 @@ class ApplyJobsResponse(_message.Message):
         CREATED_FIELD_NUMBER: _builtins.int
         CHANGED_FIELD_NUMBER: _builtins.int
         name: _builtins.str
-        """Full name of the job, or what was sent as one."""
+        """The job's full name, or the name as sent if it is invalid."""
         created: _builtins.bool
-        """There was none before."""
+        """The job did not exist before."""
         changed: _builtins.bool
-        """The definition differs from the one before; when not, nothing was written."""
+        """The definition changed. If false, nothing was written."""
         @_builtins.property
         def status(self) -> _status_pb2.Status:
-            """OK, or why this job was refused."""
+            """OK, or why this job was rejected."""
 
         def __init__(
             self,
@@ -1858,12 +1921,12 @@ class ApplyJobsResponse(_message.Message):
     ALL_CREATED_FIELD_NUMBER: _builtins.int
     READS_COLUMNS_FIELD_NUMBER: _builtins.int
     all_created: _builtins.bool
-    """There was none of these jobs before, and now all are there. Said of `columns` alone."""
+    """Every job was new and has been created. Set only for requests that use `columns`."""
     reads_columns: _builtins.bool
-    """This node reads `columns`."""
+    """This node accepts `columns`."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ApplyJobsResponse.Result]:
-        """One for each job asked, in order; none if `all_created`."""
+        """One result per job, in request order. Empty if `all_created` is set."""
 
     def __init__(
         self,
@@ -1894,15 +1957,17 @@ class TriggerJobsRequest(_message.Message):
         TRACEPARENT_FIELD_NUMBER: _builtins.int
         TRACESTATE_FIELD_NUMBER: _builtins.int
         name: _builtins.str
-        """See TriggerJobRequest."""
+        """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
-        """See TriggerJobRequest."""
+        """Replaces the job's payload for this run, as in `TriggerJobRequest`."""
         request_id: _builtins.str
-        """See TriggerJobRequest; default `{request_id of the call}-{place among the triggers, from 0}`."""
+        """Names the run, as in `TriggerJobRequest`. Default: the call's `request_id`, a hyphen, and the
+        trigger's zero-based index.
+        """
         traceparent: _builtins.str
-        """See TriggerJobRequest."""
+        """W3C trace context, as in `TriggerJobRequest`."""
         tracestate: _builtins.str
-        """See TriggerJobRequest."""
+        """Accompanies `traceparent`, as in `TriggerJobRequest`."""
         def __init__(
             self,
             *,
@@ -1926,8 +1991,8 @@ class TriggerJobsRequest(_message.Message):
     """Kept over repeats of the call. 1..64 of `[A-Za-z0-9_-]`. Required."""
     @_builtins.property
     def triggers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsRequest.Trigger]:
-        """1..1000, 4 MiB with their payloads. If the call has no clear answer, some of the runs may be made:
-        the same call again makes the others.
+        """1 to 1,000 triggers, at most 4 MiB including payloads. If the call's outcome is unknown, some
+        runs may exist; repeating the call creates the rest.
         """
 
     def __init__(
@@ -1956,11 +2021,11 @@ class TriggerJobsResponse(_message.Message):
         RUN_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def status(self) -> _status_pb2.Status:
-            """OK, or why there is no run."""
+            """OK, or why the trigger was rejected."""
 
         @_builtins.property
         def run(self) -> _run_pb2.Run:
-            """As it is now."""
+            """The current state of the run."""
 
         def __init__(
             self,
@@ -1977,7 +2042,7 @@ class TriggerJobsResponse(_message.Message):
     RESULTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsResponse.Result]:
-        """One for each trigger, in order."""
+        """One result per trigger, in request order."""
 
     def __init__(
         self,
@@ -1999,11 +2064,11 @@ class StreamTriggersRequest(_message.Message):
     SEQ_FIELD_NUMBER: _builtins.int
     TRIGGERS_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
-    """Chosen by the caller, and repeated in the answer."""
+    """Chosen by the caller, and echoed in the response."""
     @_builtins.property
     def triggers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsRequest.Trigger]:
-        """1..250, 4 MiB with their payloads: what there is to trigger by now, be it a single one. Each needs
-        a `request_id`. While 8 of these messages are unanswered no further one is read.
+        """1 to 250 triggers, at most 4 MiB including payloads. Each needs a `request_id`. There is no
+        need to wait for a full batch. The node stops reading while 8 messages are unanswered.
         """
 
     def __init__(
@@ -2027,10 +2092,10 @@ class StreamTriggersResponse(_message.Message):
     SEQ_FIELD_NUMBER: _builtins.int
     RESULTS_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
-    """Of the request that is answered; answers may overtake each other."""
+    """The `seq` of the request. Responses can arrive out of order."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsResponse.Result]:
-        """One for each trigger, in order. With NOT_LEADER go on at the leader, on a new stream."""
+        """One result per trigger, in request order. After NOT_LEADER, open a new stream to the leader."""
 
     def __init__(
         self,
@@ -2058,29 +2123,32 @@ class BackfillJobRequest(_message.Message):
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     max_concurrent_runs: _builtins.int
-    """1..100 runs of it that are not over, at a time; default 10. Runs of a job whose overlap policy is
-    not `allow` come one after the other all the same.
+    """The most unfinished runs that the backfill keeps at once, 1 to 100. They still execute one at a
+    time unless the job's overlap policy is ALLOW. Default: 10.
     """
     again: _builtins.bool
-    """Run every nominal time of the present definition that no calendar excludes, whatever became of
-    it, also before the job's creation. Runs are then named `<time>~<request_id>`. Default: only
-    what was missed, or skipped but by a calendar; runs are named as they would have been.
+    """Run every nominal time of the current definition that no calendar excludes, whatever its
+    outcome, including times before the job's creation. The runs are named `<time>~<request_id>`.
+    By default, only missed and skipped times run, under their original names; times that a
+    calendar excluded do not.
     """
     validate_only: _builtins.bool
-    """Count and change nothing. Default: no."""
+    """Count the occurrences without changing anything. Default: false."""
     request_id: _builtins.str
-    """1..64 of `[A-Za-z0-9_-]`. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Nominal times from here on, inclusive. Required. Without `again`, what is before the ledger's
-        floor is left out.
+        """Required. The earliest nominal time, inclusive. Without `again`, times before the start of the
+        ledger are left out.
         """
 
     @_builtins.property
     def to_time(self) -> _timestamp_pb2.Timestamp:
-        """Up to here, inclusive; default, and at most: the mark."""
+        """The latest nominal time, inclusive. The default and maximum is `Job.mark_time`."""
 
     def __init__(
         self,
@@ -2108,7 +2176,7 @@ class BackfillJobResponse(_message.Message):
     BACKFILL_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def backfill(self) -> Global___Backfill:
-        """Only its times and counts when nothing was changed."""
+        """The backfill. If nothing was changed, only its times and counts are set."""
 
     def __init__(
         self,
@@ -2125,7 +2193,7 @@ Global___BackfillJobResponse: _TypeAlias = BackfillJobResponse  # noqa: Y015
 
 @_typing.final
 class Backfill(_message.Message):
-    """A backfill of one job."""
+    """A backfill of one job. All fields are output only."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2141,34 +2209,34 @@ class Backfill(_message.Message):
     END_TIME_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
-    """Log index of the entry that began it; 0: it was only counted. Out."""
+    """The log index of the entry that started it, or 0 if it was only counted."""
     job: _builtins.str
-    """Full name of the job. Out."""
+    """The job's full name."""
     max_concurrent_runs: _builtins.int
-    """Runs of it that are not over, at a time. Out."""
+    """The most unfinished runs that it keeps at once."""
     total_count: _builtins.int
-    """Occurrences that it was about when it began. Out."""
+    """The number of occurrences to run, counted at the start."""
     done_count: _builtins.int
-    """Those whose runs have been made. Out."""
+    """The number of occurrences whose runs have been created."""
     unfinished_count: _builtins.int
-    """Runs of backfills of the job that are not over. Out."""
+    """The number of unfinished runs from any backfill of this job."""
     cancelled: _builtins.bool
-    """It was ended before its end. Out."""
+    """It was cancelled before it completed."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Nominal times from here on, inclusive. Out."""
+        """The earliest nominal time, inclusive."""
 
     @_builtins.property
     def to_time(self) -> _timestamp_pb2.Timestamp:
-        """Up to here, inclusive. Out."""
+        """The latest nominal time, inclusive."""
 
     @_builtins.property
     def begin_time(self) -> _timestamp_pb2.Timestamp:
-        """Cluster time. Out."""
+        """When it started, in cluster time."""
 
     @_builtins.property
     def end_time(self) -> _timestamp_pb2.Timestamp:
-        """Unset while runs are still to be made. Out."""
+        """When it stopped creating runs. Unset until then."""
 
     def __init__(
         self,
@@ -2200,9 +2268,9 @@ class GetBackfillRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
-    """Answer from the asked node's own state, which may lag. Default: no."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -2224,7 +2292,7 @@ class GetBackfillResponse(_message.Message):
     BACKFILL_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def backfill(self) -> Global___Backfill:
-        """Unset: there was none lately."""
+        """The latest backfill. Unset if there was no recent one."""
 
     def __init__(
         self,
@@ -2246,9 +2314,11 @@ class CancelBackfillRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Full name, or without its namespace that of `default`. Required."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
-    """1..64 of `[A-Za-z0-9_-]`. Required."""
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
+    same ID has no further effect.
+    """
     def __init__(
         self,
         *,
@@ -2270,7 +2340,7 @@ class CancelBackfillResponse(_message.Message):
     BACKFILL_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def backfill(self) -> Global___Backfill:
-        """As it is now; unset: there was none lately."""
+        """The latest backfill. Unset if there was no recent one."""
 
     def __init__(
         self,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class JobServiceStub(object):
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     def __init__(self, channel):
@@ -128,133 +129,138 @@ class JobServiceStub(object):
 
 
 class JobServiceServicer(object):
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     def CreateJob(self, request, context):
-        """ALREADY_EXISTS: JOB_EXISTS, unless the request id is the one that created it.
+        """Creates a job. Fails with ALREADY_EXISTS (JOB_EXISTS) if the name is taken, unless this request
+        ID created the job.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateJob(self, request, context):
-        """Replaces a definition. What came due before is decided under the old one, in the same entry.
+        """Replaces a job's definition. Occurrences that were already due are decided under the old
+        definition, in the same log entry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetJob(self, request, context):
-        """One job, strongly consistent unless `stale_ok`.
+        """Returns a job. The read is strongly consistent unless `stale_ok` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListJobs(self, request, context):
-        """By name, in pages.
+        """Lists jobs by name, in pages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteJob(self, request, context):
-        """FAILED_PRECONDITION: JOB_HAS_ACTIVE_RUNS, unless `cancel_active_runs`.
+        """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
+        unless `cancel_active_runs` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PauseJob(self, request, context):
-        """Stops deciding occurrences until ResumeJob; runs that exist go on, and triggers still work.
+        """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResumeJob(self, request, context):
-        """What came due during the pause follows the job's misfire policy, in the same entry.
+        """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
+        the same log entry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TriggerJob(self, request, context):
-        """Makes a run now, whatever the schedule says.
+        """Creates a run now, regardless of the schedule.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TriggerJobs(self, request, context):
-        """TriggerJob for many: what is refused of one keeps no other from its run.
+        """Triggers many runs. A rejected trigger does not affect the others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StreamTriggers(self, request_iterator, context):
-        """TriggerJob for programs that make runs all the time: as many at once as they like on one stream,
-        each with an outcome of its own. The leader alone answers; UNAVAILABLE: NOT_LEADER names it. What
-        has no answer when the stream ends may have been done: repeat it under the same request id.
+        """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
+        serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
+        that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PreviewFireTimes(self, request, context):
-        """What a schedule would do, without storing anything.
+        """Returns the next fire times of a job or schedule. Stores nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListOccurrences(self, request, context):
-        """The ledger: what became of each nominal time of a job, oldest first.
+        """Lists a job's ledger, which records the outcome of each nominal time, oldest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AuditJobs(self, request, context):
-        """Recomputes schedules outside the state machine and compares them with the ledger, in pages.
+        """Recomputes schedules independently and compares them with the ledger, in pages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExplainOccurrence(self, request, context):
-        """Why something ran, or did not: the causal chain behind one instant of a job's schedule.
+        """Explains why a job did or did not run at a given time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApplyJobs(self, request, context):
-        """UpdateJob with `allow_missing` for many jobs at once, each for itself: one that is refused keeps
-        no other from being stored. The fast way to bring in many.
+        """Creates or replaces many jobs, like UpdateJob with `allow_missing` but faster. A rejected job
+        does not affect the others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BackfillJob(self, request, context):
-        """Has occurrences run that never did: those that were missed or skipped.
+        """Creates runs for past occurrences that were missed or skipped.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetBackfill(self, request, context):
-        """How far the newest backfill of a job has come.
+        """Returns the progress of a job's latest backfill.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelBackfill(self, request, context):
-        """Ends the backfill that goes on, and cancels its runs that wait; what runs goes on.
+        """Stops the active backfill and cancels its pending runs. Running attempts continue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -362,7 +368,8 @@ def add_JobServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class JobService(object):
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once.
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     @staticmethod

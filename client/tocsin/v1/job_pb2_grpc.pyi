@@ -27,103 +27,125 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class JobServiceStub:
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once."""
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> JobServiceAsyncStub: ...
     CreateJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.CreateJobRequest, _job_pb2.CreateJobResponse]
-    """ALREADY_EXISTS: JOB_EXISTS, unless the request id is the one that created it."""
+    """Creates a job. Fails with ALREADY_EXISTS (JOB_EXISTS) if the name is taken, unless this request
+    ID created the job.
+    """
     UpdateJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.UpdateJobRequest, _job_pb2.UpdateJobResponse]
-    """Replaces a definition. What came due before is decided under the old one, in the same entry."""
+    """Replaces a job's definition. Occurrences that were already due are decided under the old
+    definition, in the same log entry.
+    """
     GetJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.GetJobRequest, _job_pb2.GetJobResponse]
-    """One job, strongly consistent unless `stale_ok`."""
+    """Returns a job. The read is strongly consistent unless `stale_ok` is set."""
     ListJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListJobsRequest, _job_pb2.ListJobsResponse]
-    """By name, in pages."""
+    """Lists jobs by name, in pages."""
     DeleteJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.DeleteJobRequest, _job_pb2.DeleteJobResponse]
-    """FAILED_PRECONDITION: JOB_HAS_ACTIVE_RUNS, unless `cancel_active_runs`."""
+    """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
+    unless `cancel_active_runs` is set.
+    """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
-    """Stops deciding occurrences until ResumeJob; runs that exist go on, and triggers still work."""
+    """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
     ResumeJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]
-    """What came due during the pause follows the job's misfire policy, in the same entry."""
+    """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
+    the same log entry.
+    """
     TriggerJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobRequest, _job_pb2.TriggerJobResponse]
-    """Makes a run now, whatever the schedule says."""
+    """Creates a run now, regardless of the schedule."""
     TriggerJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]
-    """TriggerJob for many: what is refused of one keeps no other from its run."""
+    """Triggers many runs. A rejected trigger does not affect the others."""
     StreamTriggers: _grpc.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]
-    """TriggerJob for programs that make runs all the time: as many at once as they like on one stream,
-    each with an outcome of its own. The leader alone answers; UNAVAILABLE: NOT_LEADER names it. What
-    has no answer when the stream ends may have been done: repeat it under the same request id.
+    """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
+    serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
+    that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
     """
     PreviewFireTimes: _grpc.UnaryUnaryMultiCallable[_job_pb2.PreviewFireTimesRequest, _job_pb2.PreviewFireTimesResponse]
-    """What a schedule would do, without storing anything."""
+    """Returns the next fire times of a job or schedule. Stores nothing."""
     ListOccurrences: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListOccurrencesRequest, _job_pb2.ListOccurrencesResponse]
-    """The ledger: what became of each nominal time of a job, oldest first."""
+    """Lists a job's ledger, which records the outcome of each nominal time, oldest first."""
     AuditJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.AuditJobsRequest, _job_pb2.AuditJobsResponse]
-    """Recomputes schedules outside the state machine and compares them with the ledger, in pages."""
+    """Recomputes schedules independently and compares them with the ledger, in pages."""
     ExplainOccurrence: _grpc.UnaryUnaryMultiCallable[_job_pb2.ExplainOccurrenceRequest, _job_pb2.ExplainOccurrenceResponse]
-    """Why something ran, or did not: the causal chain behind one instant of a job's schedule."""
+    """Explains why a job did or did not run at a given time."""
     ApplyJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.ApplyJobsRequest, _job_pb2.ApplyJobsResponse]
-    """UpdateJob with `allow_missing` for many jobs at once, each for itself: one that is refused keeps
-    no other from being stored. The fast way to bring in many.
+    """Creates or replaces many jobs, like UpdateJob with `allow_missing` but faster. A rejected job
+    does not affect the others.
     """
     BackfillJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.BackfillJobRequest, _job_pb2.BackfillJobResponse]
-    """Has occurrences run that never did: those that were missed or skipped."""
+    """Creates runs for past occurrences that were missed or skipped."""
     GetBackfill: _grpc.UnaryUnaryMultiCallable[_job_pb2.GetBackfillRequest, _job_pb2.GetBackfillResponse]
-    """How far the newest backfill of a job has come."""
+    """Returns the progress of a job's latest backfill."""
     CancelBackfill: _grpc.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]
-    """Ends the backfill that goes on, and cancels its runs that wait; what runs goes on."""
+    """Stops the active backfill and cancels its pending runs. Running attempts continue."""
 
 @_typing.type_check_only
 class JobServiceAsyncStub(JobServiceStub):
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once."""
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     CreateJob: _aio.UnaryUnaryMultiCallable[_job_pb2.CreateJobRequest, _job_pb2.CreateJobResponse]  # type: ignore[assignment]
-    """ALREADY_EXISTS: JOB_EXISTS, unless the request id is the one that created it."""
+    """Creates a job. Fails with ALREADY_EXISTS (JOB_EXISTS) if the name is taken, unless this request
+    ID created the job.
+    """
     UpdateJob: _aio.UnaryUnaryMultiCallable[_job_pb2.UpdateJobRequest, _job_pb2.UpdateJobResponse]  # type: ignore[assignment]
-    """Replaces a definition. What came due before is decided under the old one, in the same entry."""
+    """Replaces a job's definition. Occurrences that were already due are decided under the old
+    definition, in the same log entry.
+    """
     GetJob: _aio.UnaryUnaryMultiCallable[_job_pb2.GetJobRequest, _job_pb2.GetJobResponse]  # type: ignore[assignment]
-    """One job, strongly consistent unless `stale_ok`."""
+    """Returns a job. The read is strongly consistent unless `stale_ok` is set."""
     ListJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.ListJobsRequest, _job_pb2.ListJobsResponse]  # type: ignore[assignment]
-    """By name, in pages."""
+    """Lists jobs by name, in pages."""
     DeleteJob: _aio.UnaryUnaryMultiCallable[_job_pb2.DeleteJobRequest, _job_pb2.DeleteJobResponse]  # type: ignore[assignment]
-    """FAILED_PRECONDITION: JOB_HAS_ACTIVE_RUNS, unless `cancel_active_runs`."""
+    """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
+    unless `cancel_active_runs` is set.
+    """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
-    """Stops deciding occurrences until ResumeJob; runs that exist go on, and triggers still work."""
+    """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
     ResumeJob: _aio.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]  # type: ignore[assignment]
-    """What came due during the pause follows the job's misfire policy, in the same entry."""
+    """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
+    the same log entry.
+    """
     TriggerJob: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobRequest, _job_pb2.TriggerJobResponse]  # type: ignore[assignment]
-    """Makes a run now, whatever the schedule says."""
+    """Creates a run now, regardless of the schedule."""
     TriggerJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]  # type: ignore[assignment]
-    """TriggerJob for many: what is refused of one keeps no other from its run."""
+    """Triggers many runs. A rejected trigger does not affect the others."""
     StreamTriggers: _aio.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]  # type: ignore[assignment]
-    """TriggerJob for programs that make runs all the time: as many at once as they like on one stream,
-    each with an outcome of its own. The leader alone answers; UNAVAILABLE: NOT_LEADER names it. What
-    has no answer when the stream ends may have been done: repeat it under the same request id.
+    """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
+    serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
+    that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
     """
     PreviewFireTimes: _aio.UnaryUnaryMultiCallable[_job_pb2.PreviewFireTimesRequest, _job_pb2.PreviewFireTimesResponse]  # type: ignore[assignment]
-    """What a schedule would do, without storing anything."""
+    """Returns the next fire times of a job or schedule. Stores nothing."""
     ListOccurrences: _aio.UnaryUnaryMultiCallable[_job_pb2.ListOccurrencesRequest, _job_pb2.ListOccurrencesResponse]  # type: ignore[assignment]
-    """The ledger: what became of each nominal time of a job, oldest first."""
+    """Lists a job's ledger, which records the outcome of each nominal time, oldest first."""
     AuditJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.AuditJobsRequest, _job_pb2.AuditJobsResponse]  # type: ignore[assignment]
-    """Recomputes schedules outside the state machine and compares them with the ledger, in pages."""
+    """Recomputes schedules independently and compares them with the ledger, in pages."""
     ExplainOccurrence: _aio.UnaryUnaryMultiCallable[_job_pb2.ExplainOccurrenceRequest, _job_pb2.ExplainOccurrenceResponse]  # type: ignore[assignment]
-    """Why something ran, or did not: the causal chain behind one instant of a job's schedule."""
+    """Explains why a job did or did not run at a given time."""
     ApplyJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.ApplyJobsRequest, _job_pb2.ApplyJobsResponse]  # type: ignore[assignment]
-    """UpdateJob with `allow_missing` for many jobs at once, each for itself: one that is refused keeps
-    no other from being stored. The fast way to bring in many.
+    """Creates or replaces many jobs, like UpdateJob with `allow_missing` but faster. A rejected job
+    does not affect the others.
     """
     BackfillJob: _aio.UnaryUnaryMultiCallable[_job_pb2.BackfillJobRequest, _job_pb2.BackfillJobResponse]  # type: ignore[assignment]
-    """Has occurrences run that never did: those that were missed or skipped."""
+    """Creates runs for past occurrences that were missed or skipped."""
     GetBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.GetBackfillRequest, _job_pb2.GetBackfillResponse]  # type: ignore[assignment]
-    """How far the newest backfill of a job has come."""
+    """Returns the progress of a job's latest backfill."""
     CancelBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]  # type: ignore[assignment]
-    """Ends the backfill that goes on, and cancels its runs that wait; what runs goes on."""
+    """Stops the active backfill and cancels its pending runs. Running attempts continue."""
 
 class JobServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Creates, changes and reads jobs. Any node answers; a node that does not lead forwards once."""
+    """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
+    leader.
+    """
 
     @_abc_1.abstractmethod
     def CreateJob(
@@ -131,7 +153,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.CreateJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CreateJobResponse, _abc.Awaitable[_job_pb2.CreateJobResponse]]:
-        """ALREADY_EXISTS: JOB_EXISTS, unless the request id is the one that created it."""
+        """Creates a job. Fails with ALREADY_EXISTS (JOB_EXISTS) if the name is taken, unless this request
+        ID created the job.
+        """
 
     @_abc_1.abstractmethod
     def UpdateJob(
@@ -139,7 +163,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.UpdateJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.UpdateJobResponse, _abc.Awaitable[_job_pb2.UpdateJobResponse]]:
-        """Replaces a definition. What came due before is decided under the old one, in the same entry."""
+        """Replaces a job's definition. Occurrences that were already due are decided under the old
+        definition, in the same log entry.
+        """
 
     @_abc_1.abstractmethod
     def GetJob(
@@ -147,7 +173,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.GetJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.GetJobResponse, _abc.Awaitable[_job_pb2.GetJobResponse]]:
-        """One job, strongly consistent unless `stale_ok`."""
+        """Returns a job. The read is strongly consistent unless `stale_ok` is set."""
 
     @_abc_1.abstractmethod
     def ListJobs(
@@ -155,7 +181,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.ListJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ListJobsResponse, _abc.Awaitable[_job_pb2.ListJobsResponse]]:
-        """By name, in pages."""
+        """Lists jobs by name, in pages."""
 
     @_abc_1.abstractmethod
     def DeleteJob(
@@ -163,7 +189,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.DeleteJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.DeleteJobResponse, _abc.Awaitable[_job_pb2.DeleteJobResponse]]:
-        """FAILED_PRECONDITION: JOB_HAS_ACTIVE_RUNS, unless `cancel_active_runs`."""
+        """Deletes a job. Fails with FAILED_PRECONDITION (JOB_HAS_ACTIVE_RUNS) if it has unfinished runs,
+        unless `cancel_active_runs` is set.
+        """
 
     @_abc_1.abstractmethod
     def PauseJob(
@@ -171,7 +199,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.PauseJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.PauseJobResponse, _abc.Awaitable[_job_pb2.PauseJobResponse]]:
-        """Stops deciding occurrences until ResumeJob; runs that exist go on, and triggers still work."""
+        """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
 
     @_abc_1.abstractmethod
     def ResumeJob(
@@ -179,7 +207,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.ResumeJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ResumeJobResponse, _abc.Awaitable[_job_pb2.ResumeJobResponse]]:
-        """What came due during the pause follows the job's misfire policy, in the same entry."""
+        """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
+        the same log entry.
+        """
 
     @_abc_1.abstractmethod
     def TriggerJob(
@@ -187,7 +217,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.TriggerJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.TriggerJobResponse, _abc.Awaitable[_job_pb2.TriggerJobResponse]]:
-        """Makes a run now, whatever the schedule says."""
+        """Creates a run now, regardless of the schedule."""
 
     @_abc_1.abstractmethod
     def TriggerJobs(
@@ -195,7 +225,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.TriggerJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.TriggerJobsResponse, _abc.Awaitable[_job_pb2.TriggerJobsResponse]]:
-        """TriggerJob for many: what is refused of one keeps no other from its run."""
+        """Triggers many runs. A rejected trigger does not affect the others."""
 
     @_abc_1.abstractmethod
     def StreamTriggers(
@@ -203,9 +233,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_job_pb2.StreamTriggersRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_job_pb2.StreamTriggersResponse], _abc.AsyncIterator[_job_pb2.StreamTriggersResponse]]:
-        """TriggerJob for programs that make runs all the time: as many at once as they like on one stream,
-        each with an outcome of its own. The leader alone answers; UNAVAILABLE: NOT_LEADER names it. What
-        has no answer when the stream ends may have been done: repeat it under the same request id.
+        """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
+        serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
+        that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
         """
 
     @_abc_1.abstractmethod
@@ -214,7 +244,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.PreviewFireTimesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.PreviewFireTimesResponse, _abc.Awaitable[_job_pb2.PreviewFireTimesResponse]]:
-        """What a schedule would do, without storing anything."""
+        """Returns the next fire times of a job or schedule. Stores nothing."""
 
     @_abc_1.abstractmethod
     def ListOccurrences(
@@ -222,7 +252,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.ListOccurrencesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ListOccurrencesResponse, _abc.Awaitable[_job_pb2.ListOccurrencesResponse]]:
-        """The ledger: what became of each nominal time of a job, oldest first."""
+        """Lists a job's ledger, which records the outcome of each nominal time, oldest first."""
 
     @_abc_1.abstractmethod
     def AuditJobs(
@@ -230,7 +260,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.AuditJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.AuditJobsResponse, _abc.Awaitable[_job_pb2.AuditJobsResponse]]:
-        """Recomputes schedules outside the state machine and compares them with the ledger, in pages."""
+        """Recomputes schedules independently and compares them with the ledger, in pages."""
 
     @_abc_1.abstractmethod
     def ExplainOccurrence(
@@ -238,7 +268,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.ExplainOccurrenceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ExplainOccurrenceResponse, _abc.Awaitable[_job_pb2.ExplainOccurrenceResponse]]:
-        """Why something ran, or did not: the causal chain behind one instant of a job's schedule."""
+        """Explains why a job did or did not run at a given time."""
 
     @_abc_1.abstractmethod
     def ApplyJobs(
@@ -246,8 +276,8 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.ApplyJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ApplyJobsResponse, _abc.Awaitable[_job_pb2.ApplyJobsResponse]]:
-        """UpdateJob with `allow_missing` for many jobs at once, each for itself: one that is refused keeps
-        no other from being stored. The fast way to bring in many.
+        """Creates or replaces many jobs, like UpdateJob with `allow_missing` but faster. A rejected job
+        does not affect the others.
         """
 
     @_abc_1.abstractmethod
@@ -256,7 +286,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.BackfillJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.BackfillJobResponse, _abc.Awaitable[_job_pb2.BackfillJobResponse]]:
-        """Has occurrences run that never did: those that were missed or skipped."""
+        """Creates runs for past occurrences that were missed or skipped."""
 
     @_abc_1.abstractmethod
     def GetBackfill(
@@ -264,7 +294,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.GetBackfillRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.GetBackfillResponse, _abc.Awaitable[_job_pb2.GetBackfillResponse]]:
-        """How far the newest backfill of a job has come."""
+        """Returns the progress of a job's latest backfill."""
 
     @_abc_1.abstractmethod
     def CancelBackfill(
@@ -272,6 +302,6 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.CancelBackfillRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CancelBackfillResponse, _abc.Awaitable[_job_pb2.CancelBackfillResponse]]:
-        """Ends the backfill that goes on, and cancels its runs that wait; what runs goes on."""
+        """Stops the active backfill and cancels its pending runs. Running attempts continue."""
 
 def add_JobServiceServicer_to_server(servicer: JobServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -29,7 +29,7 @@ class LocateLogRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     run: _builtins.str
-    """As in GetRunRequest. If empty, only `stores` and `principal` are returned."""
+    """The run, as in `GetRunRequest`. If empty, only `stores` and `principal` are returned."""
     attempt: _builtins.int
     """The attempt's number. Default: the latest."""
     fencing_token: _builtins.int
@@ -37,7 +37,7 @@ class LocateLogRequest(_message.Message):
     write: _builtins.bool
     """Check that the caller is the attempt's worker, rather than an operator of its namespace."""
     stale_ok: _builtins.bool
-    """See GetRunRequest."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,

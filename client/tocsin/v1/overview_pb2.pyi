@@ -35,16 +35,16 @@ class RunSummary(_message.Message):
     LATE_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """As in `Run`."""
+    """The run's full name."""
     state: _run_pb2.RunState.ValueType
-    """As in `Run`."""
+    """The run's current state."""
     late: _builtins.bool
     """`lateness` exceeds both the job's misfire grace and one second, or the run is a misfire."""
     queue: _builtins.str
-    """As in `Run`."""
+    """The run's queue."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
-        """As in `Run`."""
+        """The nominal time plus jitter, or the time of the trigger."""
 
     @_builtins.property
     def lateness(self) -> _duration_pb2.Duration:
@@ -75,9 +75,9 @@ class GetOverviewRequest(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
-    """`{namespace}` or empty for all."""
+    """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
-    """Allow a follower to answer from its own state."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -154,11 +154,11 @@ class GetOverviewResponse(_message.Message):
 
         @_builtins.property
         def mean_lateness(self) -> _duration_pb2.Duration:
-            """Of the runs that started in this hour."""
+            """The mean lateness of the runs that started in this hour."""
 
         @_builtins.property
         def max_lateness(self) -> _duration_pb2.Duration:
-            """Of the runs that started in this hour."""
+            """The greatest lateness of the runs that started in this hour."""
 
         def __init__(
             self,
@@ -335,9 +335,9 @@ class GetForecastRequest(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
-    """`{namespace}` or empty for all."""
+    """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
-    """Allow a follower to answer from its own state."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -368,7 +368,7 @@ class GetForecastResponse(_message.Message):
         """The queue's name."""
         @_builtins.property
         def counts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """As in `GetForecastResponse`."""
+            """Occurrences due in each of 1,440 minutes."""
 
         def __init__(
             self,
@@ -466,7 +466,7 @@ class SearchJobsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
-    """`{namespace}` or empty for all."""
+    """A namespace, or empty for all namespaces."""
     query: _builtins.str
     """Words that must all occur in the name, description or labels, in any case. At most 256 characters."""
     filter: _builtins.str
@@ -478,7 +478,7 @@ class SearchJobsRequest(_message.Message):
     page_token: _builtins.str
     """From the previous page."""
     stale_ok: _builtins.bool
-    """Allow a follower to answer from its own state."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     def __init__(
         self,
         *,
@@ -543,7 +543,7 @@ class SearchJobsResponse(_message.Message):
     MATCHES_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """Empty on the last page."""
+    """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def matches(self) -> _containers.RepeatedCompositeFieldContainer[Global___SearchJobsResponse.Match]:
         """By name. A search stops after two seconds, so a page may be short or empty."""
@@ -573,9 +573,9 @@ class GetTimelineRequest(_message.Message):
     name: _builtins.str
     """The job. Required."""
     page_size: _builtins.int
-    """1..1000; default 100."""
+    """Maximum results per page, 1 to 1,000. Default: 100."""
     stale_ok: _builtins.bool
-    """Allow a follower to answer from its own state."""
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
     @_builtins.property
     def before_time(self) -> _timestamp_pb2.Timestamp:
         """Only nominal times before this one; default: all."""

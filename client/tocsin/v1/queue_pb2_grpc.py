@@ -26,10 +26,10 @@ if _version_not_supported:
 
 
 class QueueServiceStub(object):
-    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it; what is
-    stored here are its limits and whether it is paused. All of it is decided in the log entry that
-    grants a run, so no leader change lets a run past a limit. Any node answers; a node that does not
-    lead forwards once.
+    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
+    only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
+    so they hold across leader changes. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     def __init__(self, channel):
@@ -71,50 +71,52 @@ class QueueServiceStub(object):
 
 
 class QueueServiceServicer(object):
-    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it; what is
-    stored here are its limits and whether it is paused. All of it is decided in the log entry that
-    grants a run, so no leader change lets a run past a limit. Any node answers; a node that does not
-    lead forwards once.
+    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
+    only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
+    so they hold across leader changes. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     def ListQueues(self, request, context):
-        """By name: those that have limits or are paused, that jobs name, or that workers serve.
+        """Lists, by name, the queues that have limits, are paused, are named by a job or are served by a
+        worker.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetQueue(self, request, context):
-        """One without limits is answered too, whether or not a job names it.
+        """Returns a queue, even if it has no limits and no job names it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateQueue(self, request, context):
-        """Replaces the limits; whether it is paused stays as it is. What is held already goes on, also above
-        a lowered limit. ABORTED: ETAG_MISMATCH.
+        """Replaces a queue's limits without changing its pause. Leased runs continue, even above a
+        lowered limit. Fails with ABORTED (ETAG_MISMATCH) if the etag is out of date.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PauseQueue(self, request, context):
-        """Stops giving runs out; those that are held go on, and jobs go on firing.
+        """Stops dispatching a queue's runs. Leased runs continue, and jobs continue to fire.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResumeQueue(self, request, context):
-        """Gives its runs out again.
+        """Resumes dispatching a queue's runs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteQueue(self, request, context):
-        """Removes limits and pause; runs and jobs stay. NOT_FOUND: QUEUE_NOT_FOUND, it has none.
+        """Removes a queue's limits and pause. Its runs and jobs are kept. Fails with NOT_FOUND
+        (QUEUE_NOT_FOUND) if it has neither.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -162,10 +164,10 @@ def add_QueueServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QueueService(object):
-    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it; what is
-    stored here are its limits and whether it is paused. All of it is decided in the log entry that
-    grants a run, so no leader change lets a run past a limit. Any node answers; a node that does not
-    lead forwards once.
+    """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
+    only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
+    so they hold across leader changes. Any node accepts these calls; a follower forwards them to the
+    leader.
     """
 
     @staticmethod

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class RunServiceStub(object):
-    """Reads, watches, cancels and retries runs. Any node answers; a node that does not lead forwards once.
+    """Reads, watches, cancels and retries runs. Any node accepts these calls; a follower forwards them
+    to the leader.
     """
 
     def __init__(self, channel):
@@ -63,43 +64,45 @@ class RunServiceStub(object):
 
 
 class RunServiceServicer(object):
-    """Reads, watches, cancels and retries runs. Any node answers; a node that does not lead forwards once.
+    """Reads, watches, cancels and retries runs. Any node accepts these calls; a follower forwards them
+    to the leader.
     """
 
     def GetRun(self, request, context):
-        """Returns one run, strongly consistent unless `stale_ok`. NOT_FOUND: RUN_NOT_FOUND.
+        """Returns a run, or fails with NOT_FOUND (RUN_NOT_FOUND). The read is strongly consistent unless
+        `stale_ok` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRuns(self, request, context):
-        """Lists runs of one job or of everything, newest first, in pages.
+        """Lists runs, newest first, in pages.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CancelRuns(self, request, context):
-        """Asks for the end of runs: one that was never started ends at once, one that is held by a worker
-        ends as CANCELLED when the worker has stopped it or its lease is over. By names, or by filter all
-        that have not ended.
+        """Cancels unfinished runs, selected by name or by filter. A waiting run ends immediately. A
+        leased run ends when its worker has stopped it or its lease expires.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RetryRuns(self, request, context):
-        """Makes runs that failed or were cancelled wait again, with all their attempts before them and the
-        same idempotency key. By names, or by filter all that ended so. FAILED_PRECONDITION, per run:
-        RUN_NOT_ENDED, RUN_SUCCEEDED, RUN_LAPSED (its start deadline ended it; trigger the job instead).
+        """Makes failed or cancelled runs pending again, selected by name or by filter. Each gets a full
+        set of attempts and keeps its idempotency key. A run can be rejected with FAILED_PRECONDITION:
+        RUN_NOT_ENDED, RUN_SUCCEEDED, or RUN_LAPSED (it missed its start deadline; trigger the job
+        instead).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchRuns(self, request, context):
-        """Streams the runs that match, each time one changes; resumable by revision.
+        """Streams matching runs as they change. A watch can resume from a revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -142,7 +145,8 @@ def add_RunServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RunService(object):
-    """Reads, watches, cancels and retries runs. Any node answers; a node that does not lead forwards once.
+    """Reads, watches, cancels and retries runs. Any node accepts these calls; a follower forwards them
+    to the leader.
     """
 
     @staticmethod
