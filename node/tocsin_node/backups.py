@@ -110,14 +110,10 @@ def extract(folder: Path, file: Path) -> list[str]:
 
 
 def _load(store: SnapshotStore, snapshot: Snapshot) -> State:
-    chunks = store.read(snapshot)
     try:
-        state = restore_chunks(chunks)
+        return store.decode(snapshot, restore_chunks)
     except msgspec.DecodeError as error:
         raise BackupError(f"{snapshot.path} cannot be loaded: {error}") from error
-    for _ in chunks:  # The digest is checked after the last chunk.
-        pass
-    return state
 
 
 def _newest_snapshot(
@@ -127,7 +123,7 @@ def _newest_snapshot(
         try:
             found = store.inspect(path)
             return _load(store, found), found.base
-        except SnapshotDamaged as error:
+        except (SnapshotDamaged, OSError) as error:
             warnings.append(f"{error}; using the log before it")
     return State(), None
 

@@ -8,7 +8,9 @@ entries would be cheaper, but the log's own rules already make entries equal; wh
 state that they led to, and encoding it for the snapshot yields its digest for nothing.
 
 A follower that needs entries which the leader no longer keeps is sent the newest snapshot file, a
-few chunks ahead of what it has confirmed. Nothing of it is held in memory at either end.
+few chunks ahead of what it has confirmed. Nothing of it is held in memory at either end. The
+follower checks the file. If it asks for all of it again, the leader checks its own copy. A file
+that is damaged, missing or unreadable is replaced with a snapshot of the present state.
 """
 
 from __future__ import annotations
@@ -58,6 +60,9 @@ LONG_RESTS_MAX = 150
 BUSY_SHARE = 0.15  # of a core
 # Entries by which a node may be behind what is committed when it begins to encode a state.
 BEHIND_MAX = 100
+# A node whose snapshot files fail this often within this time is unfit to lead.
+FAULTS_MAX = 3
+FAULTS_WINDOW_S = 300.0
 _COMPARED_KEPT = 4  # checkpoints whose digests are remembered
 
 logger = logging.getLogger(__name__)
@@ -137,6 +142,9 @@ class Snapshots:
         self._busy = False
         self._overdue = False  # a follower or the next checkpoint waits for this one
         self._failed_at: float | None = None  # when a snapshot could not be written or opened
+        self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
+        self._verifying = False
+        self._replacing = False  # a discarded file is still in the folder
         self._aside_count = 0  # what the thread does, and what waits for it
         self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()  # not complete yet
         self._put_off: tuple[Base, Captured] | None = None  # to be written once this node caught up
@@ -150,6 +158,12 @@ class Snapshots:
     @property
     def newest(self) -> Snapshot | None:
         return self._kept[0] if self._kept else None
+
+    @property
+    def keeps_failing(self) -> bool:
+        """Whether replacing files does not help, so that another node should supply followers."""
+        times = self._fault_times
+        return len(times) == FAULTS_MAX and self._core.now() - times[0] < FAULTS_WINDOW_S
 
     # Checkpoints.
 
@@ -166,6 +180,10 @@ class Snapshots:
         if self._busy:
             return  # One is being written; the next one covers this.
         self._start(index, term)
+
+    def _start_now(self) -> None:
+        index = self._core.applied_index()
+        self._start(index, self._journal.term_at(index) or 0)
 
     def _start(self, index: int, term: int) -> None:
         self._busy = True
@@ -226,6 +244,8 @@ class Snapshots:
             # Nothing is lost: the journal is whole, and the next checkpoint tries again.
             logger.error("%s: a snapshot could not be written: %s", self._id, error)
             self._failed_at = self._core.now()
+            if self._replacing:
+                self._fault_times.append(self._failed_at)
             return
         logger.info(
             "%s: snapshot at entry %d, %d bytes", self._id, snapshot.at, snapshot.size_bytes
@@ -243,6 +263,9 @@ class Snapshots:
             # What a follower will ask for after the snapshot it is being sent stays too.
             bounds = [transfer.snapshot.at for transfer in self._transfers.values()]
             self._remove(self._journal.compact(min([oldest, *bounds])), self._kept)
+        elif self._replacing:
+            self._remove([], self._kept)
+        self._replacing = False
 
     def _remove(self, segments: list[Path], keep: list[Snapshot]) -> None:
         def remove() -> None:
@@ -261,7 +284,11 @@ class Snapshots:
         captured, base = await self._capture(), Base(index, term)
         chunks = _at_leisure(self._until_closed(captured.chunks()), lambda: False)
         snapshot: Snapshot = await self._aside(lambda: self._store.write(base, chunks, path=path))
+        await self._aside(partial(self._verify, snapshot))
         return snapshot
+
+    def _verify(self, snapshot: Snapshot) -> None:
+        deque(self._until_closed(self._store.verify(snapshot)), maxlen=0)
 
     def _aside(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
         """Has the thread do something, after all that it was given before."""
@@ -338,6 +365,8 @@ class Snapshots:
             transfer.sent = transfer.confirmed
             transfer.progress_at = self._core.now()
         if not self._fill_window(node, transfer):
+            if node not in self._transfers:
+                return False
             self._send_chunk(node, transfer, b"")
         return True
 
@@ -353,16 +382,12 @@ class Snapshots:
             self._overdue = True
             if not self._busy:
                 logger.warning("%s: the log lacks entries that node %s needs", self._id, node)
-                index = self._core.applied_index()
-                self._start(index, self._journal.term_at(index) or 0)
+                self._start_now()
             return None
         try:
             fd = self._store.open(newest)
         except OSError as error:
-            if error.errno not in (errno.EMFILE, errno.ENFILE):
-                raise  # This node stops, and another leader sends its own snapshot.
-            logger.error("%s: cannot send node %s a snapshot: %s", self._id, node, error)
-            self._failed_at = now
+            self._discard(newest, error)
             return None
         logger.info("%s: sending node %s the snapshot at %d", self._id, node, newest.at)
         return _Transfer(newest, fd, self._core.current_term(), progress_at=now)
@@ -371,7 +396,13 @@ class Snapshots:
         sent = False
         size = transfer.snapshot.size_bytes
         while transfer.sent < min(size, transfer.confirmed + WINDOW_BYTES):
-            data = self._store.read_at(transfer.fd, CHUNK_BYTES, transfer.sent)
+            wanted = min(CHUNK_BYTES, size - transfer.sent)
+            try:
+                data = self._store.read_at(transfer.snapshot, transfer.fd, wanted, transfer.sent)
+            except (SnapshotDamaged, OSError) as error:
+                self._drop(node)
+                self._discard(transfer.snapshot, error)
+                break
             self._send_chunk(node, transfer, data)
             transfer.sent += len(data)
             sent = True
@@ -399,7 +430,9 @@ class Snapshots:
         if transfer is None or message["index"] != transfer.snapshot.at:
             return
         if message["offset"] < transfer.confirmed:
-            transfer.sent = message["offset"]  # It has started anew.
+            if transfer.sent >= transfer.snapshot.size_bytes:
+                self._suspect(transfer.snapshot)  # The follower rejected the whole file.
+            transfer.sent = message["offset"]  # It has started again.
         if message["offset"] != transfer.confirmed:
             transfer.confirmed = message["offset"]
             transfer.progress_at = self._core.now()
@@ -416,6 +449,48 @@ class Snapshots:
         transfer = self._transfers.pop(node, None)
         if transfer is not None:
             self._store.close(transfer.fd)
+
+    # Damage.
+
+    def _suspect(self, snapshot: Snapshot) -> None:
+        if not self._verifying:
+            self._verifying = True
+            future = self._aside(partial(self._verify, snapshot))
+            future.add_done_callback(partial(self._guard, partial(self._verified, snapshot)))
+
+    def _verified(self, snapshot: Snapshot, future: asyncio.Future[None]) -> None:
+        self._verifying = False
+        # Even if the file is intact: an open descriptor may belong to one that was replaced.
+        self._drop_transfers_of(snapshot)
+        try:
+            future.result()
+        except (SnapshotDamaged, OSError) as error:
+            self._discard(snapshot, error)
+
+    def _discard(self, snapshot: Snapshot, error: SnapshotDamaged | OSError) -> None:
+        """Stops using a file and writes another. The file stays until that one is durable."""
+        self._failed_at = self._core.now()
+        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+            logger.error("%s: cannot open a snapshot: %s", self._id, error)
+            return
+        self._drop_transfers_of(snapshot)
+        if snapshot not in self._kept:
+            return  # A newer one has replaced it.
+        if isinstance(error, OSError):
+            cause = f"snapshot {snapshot.path} cannot be read: {error.strerror}"
+        else:
+            cause = str(error)
+        logger.error("%s: %s; replacing it with a new snapshot", self._id, cause)
+        self._kept = [kept for kept in self._kept if kept != snapshot]
+        self._fault_times.append(self._failed_at)
+        self._replacing = self._overdue = True
+        if not self._busy:
+            self._start_now()
+
+    def _drop_transfers_of(self, snapshot: Snapshot) -> None:
+        for node, transfer in list(self._transfers.items()):
+            if transfer.snapshot == snapshot:
+                self._drop(node)
 
     # Receiving.
 

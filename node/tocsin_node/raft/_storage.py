@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -114,17 +115,17 @@ class Storage:
         hooks = self.hooks
         if hooks is None:
             return []
-        damage: SnapshotDamaged | None = None
+        damage: Exception | None = None
         kept: list[Snapshot] = await self.run(self.snapshots.load)
         for position, snapshot in enumerate(kept):
             logger.info(
                 "%s: reading the snapshot at entry %d, %d bytes",
                 self.node_id, snapshot.at, snapshot.size_bytes,
             )  # fmt: skip
-            chunks = _with_progress(self.node_id, snapshot, self.snapshots.read(snapshot))
+            build = partial(_restore_with_progress, self.node_id, snapshot, hooks)
             try:
-                use = await self.run(hooks.restore, chunks)
-            except SnapshotDamaged as error:
+                use = await self.run(self.snapshots.decode, snapshot, build)
+            except (SnapshotDamaged, OSError) as error:
                 logger.error("%s; trying an older snapshot", error)
                 damage = damage or error
             except msgspec.DecodeError as error:  # its bytes are as another release wrote them
@@ -135,6 +136,12 @@ class Storage:
         if damage is not None:
             raise damage
         return []
+
+
+def _restore_with_progress(
+    node_id: str, snapshot: Snapshot, hooks: SnapshotHooks, chunks: Iterator[bytes]
+) -> Callable[[], None]:
+    return hooks.restore(_with_progress(node_id, snapshot, chunks))
 
 
 def _with_progress(node_id: str, snapshot: Snapshot, chunks: Iterator[bytes]) -> Iterator[bytes]:

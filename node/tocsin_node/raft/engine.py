@@ -436,7 +436,7 @@ class Engine:
             raise EngineStopped(f"node {self._id} is not running")
         try:
             return await self._snapshots.backup(path)
-        except OSError as error:
+        except (OSError, SnapshotDamaged) as error:
             raise SnapshotFailed(f"backup {path}: {error}") from error
 
     @property
@@ -612,6 +612,8 @@ class Engine:
     def fitness(self) -> Fitness:
         """Why this node should not lead, if so; others are told."""
         reasons = [DISK_LOW] if self.disk_low else []
+        if self._snapshots is not None and self._snapshots.keeps_failing:
+            reasons.append("its snapshot files keep failing")
         if not self._fit():
             reasons.append("it is marked unfit to lead")
         if self._clock is None:

@@ -14,10 +14,12 @@ import hashlib
 import logging
 import struct
 import zlib
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
 
@@ -39,6 +41,8 @@ _WRITE_BYTES = 1024 * 1024
 _SYNC_BYTES = 8 * 1024 * 1024
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 class Captured(Protocol):
@@ -138,11 +142,11 @@ class SnapshotStore:
             elif name.endswith(".snap"):
                 found.append(path)
         newest: list[Snapshot] = []
-        damage: SnapshotDamaged | None = None
+        damage: Exception | None = None
         for path in reversed(found):
             try:
                 newest.append(self.inspect(path))
-            except SnapshotDamaged as error:
+            except (SnapshotDamaged, OSError) as error:
                 logger.error("%s; trying another snapshot", error)
                 damage = damage or error
         if damage is not None and not newest:
@@ -168,7 +172,11 @@ class SnapshotStore:
         temporary = self._folder / "writing.tmp"
         if path is not None:
             temporary = path.with_name(path.name + ".tmp")
-        fd = self._disk.create(temporary)
+        try:
+            fd = self._disk.create(temporary)
+        except FileNotFoundError:
+            self._disk.make_folder(self._folder)  # It was deleted while the node ran.
+            fd = self._disk.create(temporary)
         try:
             digest = self._write(fd, base, chunks, configuration)
             self._disk.sync(fd)
@@ -187,11 +195,34 @@ class SnapshotStore:
         Raises:
             SnapshotDamaged, OSError.
         """
-        fd = self._disk.open(snapshot.path)
-        try:
+        with self._reading(snapshot.path) as fd:
             yield from self._read(fd, snapshot.path)
-        finally:
-            self._disk.close(fd)
+
+    def decode(self, snapshot: Snapshot, build: Callable[[Iterator[bytes]], T]) -> T:
+        """Calls `build` with the chunks, and checks the whole file even if it stops early.
+
+        Raises:
+            SnapshotDamaged, OSError.
+            msgspec.DecodeError: the file is intact, but `build` does not understand it.
+        """
+        chunks = self.read(snapshot)
+        try:
+            built = build(chunks)
+        except msgspec.DecodeError:
+            deque(chunks, maxlen=0)  # Zeros pass the chunk checksums, but not the digest.
+            raise
+        deque(chunks, maxlen=0)
+        return built
+
+    def verify(self, snapshot: Snapshot) -> Iterator[bytes]:
+        """As `read`, but first checks that the file is still the one that `snapshot` describes."""
+        try:
+            same = self.inspect(snapshot.path) == snapshot
+        except WrongDataDir:
+            same = False
+        if not same:
+            raise SnapshotDamaged(snapshot.path, 0, "another snapshot is in its place")
+        yield from self.read(snapshot)
 
     def receive(self, size_bytes: int) -> Incoming:
         """A place for a snapshot that comes from another node in pieces."""
@@ -220,8 +251,14 @@ class SnapshotStore:
     def open(self, snapshot: Snapshot) -> int:
         return self._disk.open(snapshot.path)
 
-    def read_at(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        return self._disk.read_at(fd, size_bytes, offset)
+    def read_at(self, snapshot: Snapshot, fd: int, size_bytes: int, offset: int) -> bytes:
+        """Exactly that part of an open file, unchecked. Raises SnapshotDamaged or OSError."""
+        data = self._disk.read_at(fd, size_bytes, offset)
+        if len(data) < size_bytes:
+            raise SnapshotDamaged(
+                snapshot.path, self._disk.size(fd), f"it ends here, not at {snapshot.size_bytes}"
+            )
+        return data
 
     def close(self, fd: int) -> None:
         self._disk.close(fd)
@@ -262,18 +299,26 @@ class SnapshotStore:
 
     def inspect(self, path: Path) -> Snapshot:
         """What header and footer of a file say. Raises as `load`."""
-        fd = self._disk.open(path)
-        try:
+        with self._reading(path) as fd:
             size = self._disk.size(fd)
             header, _ = self._read_header(fd, path)
             start = size - _FOOTER.size
             footer = self._disk.read_at(fd, _FOOTER.size, max(start, 0))
-        finally:
-            self._disk.close(fd)
         if start < 0 or zlib.crc32(footer[:-4]) != int.from_bytes(footer[-4:], "little"):
             raise SnapshotDamaged(path, max(start, 0), "its footer does not match its checksum")
         _, digest, _ = _FOOTER.unpack(footer)
         return Snapshot(path, header.at, header.term, size, digest, header.configuration)
+
+    @contextmanager
+    def _reading(self, path: Path) -> Iterator[int]:
+        fd = self._disk.open(path)
+        try:
+            yield fd
+        except OSError as error:
+            error.filename = str(path)  # An error from a descriptor names no file.
+            raise
+        finally:
+            self._disk.close(fd)
 
     def _read(self, fd: int, path: Path) -> Iterator[bytes]:
         size = self._disk.size(fd)
