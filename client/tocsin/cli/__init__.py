@@ -6,7 +6,6 @@ This module owns the list of commands and how every failure ends: one `error:` l
 
 from __future__ import annotations
 
-import importlib
 import os
 import sys
 from collections.abc import Sequence
@@ -14,6 +13,7 @@ from typing import Any, Never
 
 import click
 
+from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import global_options
 
 EXIT_CODES = {
@@ -32,55 +32,41 @@ EXIT_CODES = {
     130: "Interrupted by Ctrl-C.",
 }
 
-# Name, module under tocsin.cli, attribute, and the line that `tocsin --help` shows: kept here so
-# that help and completion import none of them.
 _COMMANDS = {
-    "dev": ("dev", "Run a local node with workers and the dashboard."),
-    "job": ("job", "Create, inspect and control jobs."),
-    "calendar": ("calendar", "Manage calendars of times when jobs must not run."),
-    "run": ("run", "List, watch, wait for, cancel and retry runs."),
-    "logs": ("logs", "Print or follow the log of a run."),
-    "notification": ("notification", "Send job events to a webhook or a command."),
-    "queue": ("queue", "Limit and pause queues."),
-    "namespace": ("queue", "Limit and pause namespaces."),
-    "worker": ("worker", "Start the built-in workers; list and drain workers."),
-    "fence": ("fence", "Guard external resources with fencing tokens."),
-    "crontab": ("crontab", "Import crontabs as jobs."),
-    "whoami": ("token", "Show your principal and roles."),
-    "token": ("token", "Create, list and revoke tokens."),
-    "access": ("access", "Onboard teams; manage roles, grants and quotas."),
-    "cluster": ("cluster", "Check node health, take backups, transfer leadership."),
-    "doctor": ("doctor", "Find common problems and show how to fix them."),
-    "backup": ("backup", "Check a backup file, or make one from a stopped node."),
-    "restore": ("restore", "Restore a cluster's data directories from a backup."),
-    "config": ("config", "Validate and print the cluster configuration."),
-    "certs": ("certs", "Create and renew TLS certificates for the nodes."),
-    "up": ("node", "Start all nodes of a cluster file on this machine."),
-    "node": ("node", "Run one node of a cluster file."),
-    "web": ("web", "Serve the dashboard and the HTTP API."),
-    "completion": ("completion", "Print a shell completion script."),
-    "demo": ("demo", "Demonstrate failover on a temporary cluster."),
-    "verify": ("verify", "Inject faults and check Tocsin's guarantees."),
+    "dev": ("tocsin.cli.dev", "Run a local node with workers and the dashboard."),
+    "job": ("tocsin.cli.job", "Create, inspect and control jobs."),
+    "calendar": ("tocsin.cli.calendar", "Manage calendars of times when jobs must not run."),
+    "run": ("tocsin.cli.run", "List, watch, wait for, cancel and retry runs."),
+    "logs": ("tocsin.cli.logs", "Print or follow the log of a run."),
+    "notification": ("tocsin.cli.notification", "Send job events to a webhook or a command."),
+    "queue": ("tocsin.cli.queue", "Limit and pause queues."),
+    "namespace": ("tocsin.cli.queue", "Limit and pause namespaces."),
+    "worker": ("tocsin.cli.worker", "Start the built-in workers; list and drain workers."),
+    "fence": ("tocsin.cli.fence", "Guard external resources with fencing tokens."),
+    "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
+    "whoami": ("tocsin.cli.token", "Show your principal and roles."),
+    "token": ("tocsin.cli.token", "Create, list and revoke tokens."),
+    "access": ("tocsin.cli.access", "Onboard teams; manage roles, grants and quotas."),
+    "cluster": ("tocsin.cli.cluster", "Check node health, take backups, transfer leadership."),
+    "doctor": ("tocsin.cli.doctor", "Find common problems and show how to fix them."),
+    "backup": ("tocsin.cli.backup", "Check a backup file, or make one from a stopped node."),
+    "restore": ("tocsin.cli.restore", "Restore a cluster's data directories from a backup."),
+    "config": ("tocsin.cli.config", "Validate and print the cluster configuration."),
+    "certs": ("tocsin.cli.certs", "Create and renew TLS certificates for the nodes."),
+    "up": ("tocsin.cli.node", "Start all nodes of a cluster file on this machine."),
+    "node": ("tocsin.cli.node", "Run one node of a cluster file."),
+    "web": ("tocsin.cli.web", "Serve the dashboard and the HTTP API."),
+    "completion": ("tocsin.cli.completion", "Print a shell completion script."),
+    "demo": ("tocsin.cli.demo", "Demonstrate failover on a temporary cluster."),
+    "verify": ("tocsin.cli.verify", "Inject faults and check Tocsin's guarantees."),
 }
 
 
-class _Root(click.Group):
-    """Loads a command's module when the command is used, and turns failures into exit codes."""
+class _Root(LazyGroup):
+    """Lists the commands in the order above, and turns failures into exit codes."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in _COMMANDS:
-            return None
-        module = importlib.import_module(f"tocsin.cli.{_COMMANDS[cmd_name][0]}")
-        command = getattr(module, cmd_name)
-        assert isinstance(command, click.Command)
-        return command
-
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, line) for name, (_, line) in _COMMANDS.items()])
 
     def main(  # type: ignore[override]  # always ends the process, as click's own main does
         self,
@@ -99,7 +85,7 @@ class _Root(click.Group):
         sys.exit(code if isinstance(code, int) else 0)
 
 
-@click.group(cls=_Root, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=_Root, lazy=_COMMANDS, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="tocsin", prog_name="tocsin")
 @global_options
 def cli() -> None:

@@ -21,6 +21,8 @@ _MODULES = (
     "uvicorn",
 )
 
+INSTALL = "pip install 'tocsin[node]'"
+
 
 def has_node() -> bool:
     """Whether the `node` extra is installed."""
@@ -34,6 +36,4 @@ def need_node(command: str) -> None:
         click.ClickException: a module of the `node` extra is missing; says what to install.
     """
     if not has_node():
-        raise click.ClickException(
-            f"{command} needs the server, which is not installed: pip install 'tocsin[node]'"
-        )
+        raise click.ClickException(f"{command} needs the server, which is not installed: {INSTALL}")

@@ -11,8 +11,8 @@ from shlex import quote
 import click
 
 from tocsin.cli._files import BadInput
+from tocsin.cli._health import ask_nodes
 from tocsin.cli._options import Settings
-from tocsin.cli.cluster import ask_nodes
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin.errors import FailedPrecondition, Unavailable
 

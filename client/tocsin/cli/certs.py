@@ -12,11 +12,11 @@ import click
 
 from tocsin._input.files import read_text
 from tocsin._transport import credentials
+from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import READABLE_FILE, BadInput
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.node import checked_config
 
 days_option = click.option(
     "--days",

@@ -3,33 +3,34 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
 from tocsin.cli import _complete, _output
+from tocsin.cli._health import EXIT_DEGRADED, Health, Node, ask_nodes, leader_of, majority
 from tocsin.cli._json import as_json
+from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.cluster_init import init
-from tocsin.cli.member import member as member_commands
-from tocsin.cli.tzdata import tzdata
-from tocsin.errors import ApiError, NoLeader, Unavailable
+from tocsin.errors import NoLeader, Unavailable
 from tocsin.types import Backup, ClusterStatus, Member, NodeRole, Restored
 
-# A node that takes longer to say how it is counts as not reachable.
-NODE_TIMEOUT_S = 3.0
-
-EXIT_DEGRADED = 8
 IN_FLIGHT_SHOWN = 10
 # Entries that a node may be behind and still be taken for a backup in place of the leader.
 BACKUP_LAG_MAX = 100
 
 
-@click.group()
+@click.group(
+    cls=LazyGroup,
+    lazy={
+        "init": ("tocsin.cli.cluster_init", "Write the files for a cluster on several hosts."),
+        "member": ("tocsin.cli.member", "List, add and remove nodes."),
+        "tzdata": ("tocsin.cli.tzdata", "Update the time zone database."),
+    },
+)
 @global_options
 def cluster() -> None:
     """Show cluster status, take backups and transfer leadership.
@@ -43,29 +44,6 @@ def cluster() -> None:
       tocsin cluster clock trust n2
       tocsin cluster tzdata plan
     """
-
-
-cluster.add_command(init)
-cluster.add_command(member_commands)
-cluster.add_command(tzdata)
-
-
-@dataclass(frozen=True)
-class Node:
-    """One node of the cluster and what it answered; `status` is None if it did not."""
-
-    id: str
-    api_address: str
-    status: ClusterStatus | None
-    learner: bool = False
-
-    @property
-    def role(self) -> NodeRole:
-        """As it sees itself."""
-        if self.status is None:
-            return NodeRole.UNKNOWN
-        own = [member.role for member in self.status.members if member.id == self.status.node_id]
-        return own[0] if own else NodeRole.UNKNOWN
 
 
 @cluster.command(short_help="Show the state of every node.")
@@ -87,26 +65,25 @@ def status(ctx: click.Context, settings: Settings) -> None:
       tocsin cluster status -o json | jq -r .leaderId
     """
     nodes = ask_nodes(settings)
-    answers = [node.status for node in nodes if node.status is not None]
-    if not answers:
+    if not any(node.status for node in nodes):
         known = ", ".join(f"{node.id} ({node.api_address})" for node in nodes)
         raise Unavailable(f"no node is reachable: {known}")
-    leader = leader_of(answers)
+    health = Health(nodes)
     _output.show_object(
         settings,
-        lambda: _status_json(nodes, answers, leader),
-        name=leader,
-        text=lambda: _print_nodes(nodes, answers, leader),
+        lambda: _status_json(health),
+        name=health.leader,
+        text=lambda: _print_nodes(health),
     )
-    if not leader:
-        needed = majority(_voters(nodes))
+    if not health.leader:
+        reachable, needed = len(health.answers), majority(health.voters)
         raise NoLeader(
-            f"no leader: {len(answers)} of {len(nodes)} nodes are reachable, {needed} are needed",
+            f"no leader: {reachable} of {len(nodes)} nodes are reachable, {needed} are needed",
             hint="an election takes a second or two; try again"
-            if len(answers) >= needed
+            if reachable >= needed
             else "start the unreachable nodes",
         )
-    if len(_counting(nodes, leader)) < len(nodes) or _alarms(nodes, leader):
+    if health.voters_up < len(nodes) or health.alarms:
         ctx.exit(EXIT_DEGRADED)
 
 
@@ -261,70 +238,6 @@ def trust(settings: Settings, node_id: str) -> None:
     )
 
 
-def ask_nodes(settings: Settings) -> list[Node]:
-    """Asks every node of the cluster at once; those that do not answer are in the list too.
-
-    Raises:
-        tocsin.ConfigError: no cluster can be found in what was given.
-        Unavailable: only addresses are known, and none of them answers.
-    """
-    quick = replace(settings, timeout_s=min(settings.timeout_s, NODE_TIMEOUT_S))
-    with quick.client() as client:
-        addresses: Mapping[str, str] = client.nodes
-        if all(node_id == address for node_id, address in addresses.items()):
-            # Only addresses are known, perhaps of one node only; it knows the others.
-            members = client.cluster_status().members
-            return _ask_members(quick, members, [])
-        nodes = _ask(client, addresses, by_address=False)
-    answers = [node.status for node in nodes if node.status is not None]
-    newest = max(answers, key=lambda answer: (answer.term, answer.membership_index), default=None)
-    if newest is None or (
-        {each.id for each in newest.members} >= addresses.keys() and not newest.membership_index
-    ):
-        return nodes
-    return _ask_members(quick, newest.members, nodes)
-
-
-def _ask_members(settings: Settings, members: Sequence[Member], asked: list[Node]) -> list[Node]:
-    """The current members, which a cluster file or a credential file may not list."""
-    found = {node.id: node for node in asked}
-    if addresses := {each.id: each.api_address for each in members if each.id not in found}:
-        wider = replace(settings, config=None, endpoints=",".join(addresses.values()))
-        with wider.client() as client:
-            found |= {node.id: node for node in _ask(client, addresses, by_address=True)}
-    return [replace(found[each.id], learner=each.learner) for each in members]
-
-
-def _voters(nodes: list[Node]) -> int:
-    return sum(not node.learner for node in nodes)
-
-
-def _ask(client: Any, addresses: Mapping[str, str], *, by_address: bool) -> list[Node]:
-    def ask(node_id: str) -> Node:
-        try:
-            answer = client.cluster_status(addresses[node_id] if by_address else node_id)
-        except ApiError:
-            return Node(node_id, addresses[node_id], None)
-        return Node(node_id, addresses[node_id], answer)
-
-    with ThreadPoolExecutor(max_workers=len(addresses)) as threads:
-        return list(threads.map(ask, addresses))
-
-
-def leader_of(answers: list[ClusterStatus]) -> str:
-    """Id of the leader that the newest term knows; empty if it knows none.
-
-    A node that was cut off may still name the leader of an older term.
-    """
-    newest = max(answer.term for answer in answers)
-    return max(answer.leader_id for answer in answers if answer.term == newest)
-
-
-def majority(count: int) -> int:
-    """How many of `count` nodes have to be up."""
-    return count // 2 + 1
-
-
 def quorum_words(up: int, count: int) -> str:
     """One line on what the cluster can still bear."""
     spare = up - majority(count)
@@ -336,17 +249,16 @@ def quorum_words(up: int, count: int) -> str:
     return f"quorum {up}/{count}: tolerates {more}"
 
 
-def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -> None:
-    newest = max((node.status.commit_index for node in nodes if node.status), default=0)
+def _print_nodes(health: Health) -> None:
+    newest = max(answer.commit_index for answer in health.answers)
     rows = []
-    told = _told_by(nodes, leader)
-    for node in nodes:
+    for node in health.nodes:
         status = node.status
         if status is None:
             rows.append([node.id, "-", "NO", *["-"] * 5, node.api_address, *["-"] * 4])
             continue
-        member = told.get(node.id)
-        leads = node.id == leader and node.role is NodeRole.LEADER
+        member = health.members.get(node.id)
+        leads = node.id == health.leader and node.role is NodeRole.LEADER
         rows.append(
             [
                 node.id,
@@ -372,17 +284,15 @@ def _print_nodes(nodes: list[Node], answers: list[ClusterStatus], leader: str) -
         rows,
         right=[False, False, False, True, True, True, True, True, False, False, True, False, False],
     )
-    click.echo(quorum_words(len(_counting(nodes, leader)), _voters(nodes)))
-    teller = _teller(nodes, leader)
-    click.echo(_work_words(teller))
-    click.echo(_clock_words(teller))
-    for alarm in _alarms(nodes, leader):
+    click.echo(quorum_words(health.voters_up, health.voters))
+    click.echo(_work_words(health.best))
+    click.echo(_clock_words(health.best))
+    for alarm in health.alarms:
         click.echo(f"ALARM: {_output.safe(alarm)}")
-    for warning in teller.warnings:
+    for warning in health.best.warnings:
         click.echo(f"warning: {_output.safe(warning)}")
-    restored = _restored_of(answers)
-    if restored is not None:
-        _print_restored(restored)
+    if health.restored is not None:
+        _print_restored(health.restored)
 
 
 def _role_words(node: Node, member: Member | None) -> str:
@@ -392,52 +302,6 @@ def _role_words(node: Node, member: Member | None) -> str:
         return "learner"
     rejoining = node.status is not None and node.status.rejoining
     return "rejoining" if rejoining else node.role.lower()
-
-
-def _alarms(nodes: list[Node], leader: str) -> list[str]:
-    """The alarms of all nodes without repeats, the leader's first."""
-    alarms = list(_teller(nodes, leader).alarms)
-    for node in nodes:
-        if node.status is None:
-            continue
-        alarms += node.status.alarms
-        if not _is_linked(node, nodes, leader):
-            alarms.append(f"node {node.id}: not connected to leader {leader}; check both logs")
-    return list(dict.fromkeys(alarms))
-
-
-def _teller(nodes: list[Node], leader: str) -> ClusterStatus:
-    """The answer of the leader, who knows most of the others; if there is none, the first one."""
-    answers = [node.status for node in nodes if node.status is not None]
-    return next((answer for answer in answers if answer.node_id == leader), answers[0])
-
-
-def _told_by(nodes: list[Node], leader: str) -> dict[str, Member]:
-    return {member.id: member for member in _teller(nodes, leader).members}
-
-
-def _is_linked(node: Node, nodes: list[Node], leader: str) -> bool:
-    """Whether the leader has a link to a node; who answers us may be refused or cut off there."""
-    member = _told_by(nodes, leader).get(node.id)
-    return not leader or node.id == leader or member is None or member.reachable
-
-
-def _is_replicating(node: Node, nodes: list[Node], leader: str) -> bool:
-    member = _told_by(nodes, leader).get(node.id)
-    stuck = member is not None and bool(member.replication_fault)
-    return node.status is not None and _is_linked(node, nodes, leader) and not stuck
-
-
-def _counting(nodes: list[Node], leader: str) -> list[Node]:
-    """The nodes that count towards the quorum: they replicate and can vote."""
-    return [
-        node
-        for node in nodes
-        if node.status
-        and not node.learner
-        and not node.status.rejoining
-        and _is_replicating(node, nodes, leader)
-    ]
 
 
 def _skew_words(member: Member | None) -> str:
@@ -492,11 +356,6 @@ def _clock_words(status: ClusterStatus) -> str:
     return f"clock {time[:-3]}Z: {source}; tzdata {status.tzdata_version or '-'}"
 
 
-def _restored_of(answers: list[ClusterStatus]) -> Restored | None:
-    known = [answer.restored for answer in answers if answer.restored is not None]
-    return max(known, key=lambda restored: restored.index, default=None)
-
-
 def _print_restored(restored: Restored) -> None:
     when = (
         f"{restored.restore_time:%Y-%m-%d %H:%M:%SZ}"
@@ -511,25 +370,24 @@ def _print_restored(restored: Restored) -> None:
         click.echo(f"  and {count - IN_FLIGHT_SHOWN} more: tocsin cluster status -o json")
 
 
-def _status_json(nodes: list[Node], answers: list[ClusterStatus], leader: str) -> dict[str, Any]:
-    restored = _restored_of(answers)
+def _status_json(health: Health) -> dict[str, Any]:
     return {
-        "clusterId": answers[0].cluster_id,
-        "restored": as_json(restored) if restored is not None else None,
-        "leaderId": leader,
-        "nodesUp": len(_counting(nodes, leader)),
-        "nodesNeeded": majority(_voters(nodes)),
-        "alarms": _alarms(nodes, leader),
-        "warnings": list(_teller(nodes, leader).warnings),
+        "clusterId": health.answers[0].cluster_id,
+        "restored": as_json(health.restored) if health.restored is not None else None,
+        "leaderId": health.leader,
+        "nodesUp": health.voters_up,
+        "nodesNeeded": majority(health.voters),
+        "alarms": health.alarms,
+        "warnings": list(health.best.warnings),
         "nodes": [
             {
                 "id": node.id,
                 "apiAddress": node.api_address,
                 "reachable": node.status is not None,
-                "replicating": bool(leader) and _is_replicating(node, nodes, leader),
+                "replicating": bool(health.leader) and health.is_replicating(node),
                 "role": node.role.value,
                 "status": as_json(node.status) if node.status else None,
             }
-            for node in nodes
+            for node in health.nodes
         ],
     }

@@ -8,10 +8,10 @@ from shlex import quote
 
 import click
 
+from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin.cli._needs_node import need_node
 from tocsin.cli.certs import days_option
-from tocsin.cli.node import checked_config
 
 
 @click.command(short_help="Write the files for a cluster on several hosts.")

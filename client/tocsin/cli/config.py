@@ -8,6 +8,7 @@ import click
 from click.core import ParameterSource
 
 from tocsin.cli import _output
+from tocsin.cli._bridge import checked_config
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import (
     Settings,
@@ -16,7 +17,6 @@ from tocsin.cli._options import (
     pass_settings,
     remember_config,
 )
-from tocsin.cli.node import checked_config
 
 
 def _take_file(ctx: click.Context, parameter: click.Parameter, value: Path | None) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin.cli import _complete, _output
-from tocsin.cli._files import BadInput
+from tocsin.cli._bridge import new_node
 from tocsin.cli._json import as_json
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -66,11 +65,7 @@ def add(settings: Settings, /, *, node_id: str, host: str, wait: bool) -> None:
       tocsin cluster member add n4 d.example --wait
     """
     need_node("tocsin cluster member add")
-    provision = importlib.import_module("tocsin_node.provision")
-    try:
-        node = provision.new_node(node_id, host)
-    except provision.ERRORS as error:
-        raise BadInput(str(error)) from error
+    node = new_node(node_id, host)
     with settings.client() as client:
         client.add_member(node.id, node.advertised)
         _show(settings, _until_voter(client, node.id) if wait else client.list_members())

@@ -16,12 +16,13 @@ import sys
 from asyncio.subprocess import PIPE, Process
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from tocsin._platform.files import lock
 from tocsin.cli import _output
+from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, config_option, pass_settings
@@ -137,15 +138,6 @@ def _is_running(folder: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
-
-
-def checked_config(path: Path) -> Any:
-    """Reads the file as a node would, so that what is wrong is said once and not by each node."""
-    config = importlib.import_module("tocsin_node.config")
-    try:
-        return config.load(path)
-    except config.ConfigError as error:
-        raise BadInput(str(error)) from error
 
 
 def _node_arguments(node_id: str, path: Path, data_dir: str | None) -> list[str]:

@@ -11,11 +11,11 @@ from typing import Any
 import click
 
 from tocsin.cli import _output
+from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import READABLE_FILE
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
-from tocsin.cli.node import checked_config
 
 ALL = "all"
 SHOWN = 20  # runs that are listed for people

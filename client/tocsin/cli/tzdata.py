@@ -25,7 +25,7 @@ POLL_S = 0.2  # between two looks at a change that is waited for
 MOVES_SHOWN = 1_000  # unless told otherwise
 
 
-@click.group(short_help="Update the time zone database.")
+@click.group()
 @global_options
 def tzdata() -> None:
     """Show and update the time zone database that the cluster uses.

@@ -8,8 +8,8 @@ from dataclasses import asdict
 import click
 
 from tocsin.cli import _output
+from tocsin.cli._health import EXIT_DEGRADED
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.cluster import EXIT_DEGRADED
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.cli.doctor._survey import survey_cluster, survey_host
 

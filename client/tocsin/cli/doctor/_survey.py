@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,12 +11,12 @@ import click
 
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import resolve
+from tocsin.cli._bridge import check_host, checked_config
+from tocsin.cli._health import NODE_TIMEOUT_S, Node, ask_nodes, leader_of
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
-from tocsin.cli.cluster import NODE_TIMEOUT_S, Node, ask_nodes, leader_of
 from tocsin.cli.doctor import _checks
 from tocsin.cli.doctor._checks import Finding, Level
-from tocsin.cli.node import checked_config
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin.errors import ApiError, NotAllowed
 
@@ -63,23 +62,23 @@ def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:
     if node_id not in config.node_ids:
         known = ", ".join(config.node_ids)
         raise click.UsageError(f"{settings.cluster_file} has no node {node_id!r}; it lists {known}")
-    host = importlib.import_module("tocsin_node.host_checks")
+    ports, certificates, disk = check_host(config, node_id)
     yield from (_lookup(peer.id, peer.raft_address) for peer in config.nodes if peer.id != node_id)
     yield from _checks.listed(
         "ports",
         node_id,
-        host.port_problems(config, node_id),
+        ports,
         otherwise="all are free",
         fix="if the node is running, omit --node; otherwise free the port or change the address",
     )
     yield from _checks.listed(
         "certificates",
         node_id,
-        host.certificate_problems(config, node_id),
+        certificates,
         otherwise="usable",
         fix=_checks.CERTIFICATE_FIX,
     )
-    yield from _checks.disk(node_id, host.probe_disk(config, node_id))
+    yield from _checks.disk(node_id, disk)
 
 
 def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnostics | None]:

@@ -15,8 +15,9 @@ from tocsin._specs.job_fields import (
 )
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin.cli import _complete, _output
+from tocsin.cli._bridge import preview_offline
 from tocsin.cli._json import as_json
-from tocsin.cli._needs_node import has_node
+from tocsin.cli._needs_node import has_node, need_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
@@ -26,7 +27,6 @@ from tocsin.cli._options import (
 from tocsin.cli._output import Column
 from tocsin.cli._values import INSTANT, usage_errors
 from tocsin.cli.job._field_options import field_options
-from tocsin.cli.job.validate import preview_offline
 from tocsin.errors import ConfigError, Unavailable
 from tocsin.types import (
     Fire,
@@ -86,6 +86,7 @@ def preview(
     if options["offline"]:
         if name or calendars:
             raise click.UsageError("--offline cannot read a stored job or calendar")
+        need_node("a preview without a cluster")
         found = preview_offline(schedules, after, count)
     else:
         try:

@@ -1,27 +1,21 @@
-"""`tocsin job validate`, and previews without a cluster. Both use the node's own rules."""
+"""`tocsin job validate`: checks job files without a cluster, by the node's own rules."""
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Sequence
-from datetime import UTC, datetime
-from types import ModuleType
 
 import click
 
-from tocsin import _convert
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import FILE_BYTES_MAX, BadDocuments, read_what_is_good
 from tocsin.cli import _output
+from tocsin.cli._bridge import checked_config, preview_offline, validate_job
 from tocsin.cli._files import BadInput, list_files, read_text, warn
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
 from tocsin.cli._schedule_notes import print_notes
 from tocsin.cli.job.files import files_option
-from tocsin.cli.node import checked_config
-from tocsin.schedule import Schedule
-from tocsin.types import Preview
 
 
 @click.command(short_help="Check job files without a cluster.")
@@ -39,7 +33,7 @@ def validate(settings: Settings, /, *, paths: Sequence[str], recursive: bool) ->
     Examples:
       tocsin job validate -f jobs/
     """
-    offline = _offline("tocsin job validate")
+    need_node("tocsin job validate")
     config = checked_config(settings.config) if settings.config else None
     files = list_files(paths, recursive=recursive).files
     read = read_what_is_good(
@@ -49,7 +43,7 @@ def validate(settings: Settings, /, *, paths: Sequence[str], recursive: bool) ->
     faults = list(read.faults)
     for document in read.good:
         try:
-            offline.validate(_convert.to_job(document.job), config)
+            validate_job(document.job, config)
         except ValueError as error:
             faults.append(Fault(document.where, document.explain(str(error))))
     if faults:
@@ -63,25 +57,3 @@ def validate(settings: Settings, /, *, paths: Sequence[str], recursive: bool) ->
         name=str,
         empty="no jobs",
     )
-
-
-def preview_offline(
-    schedules: Sequence[Schedule], after: datetime | None = None, count: int = 1
-) -> Preview:
-    """Like `Client.preview`, with this machine's clock and installed time zone database."""
-    now = datetime.now(UTC)
-    try:
-        response = _offline("a preview without a cluster").preview_schedules(
-            [_convert.to_schedule(each) for each in schedules],
-            now_ms=int(now.timestamp() * 1000),
-            after_ms=int((after or now).timestamp() * 1000),
-            count=count,
-        )
-    except ValueError as error:
-        raise BadInput(str(error)) from error
-    return _convert.from_preview(response)
-
-
-def _offline(purpose: str) -> ModuleType:
-    need_node(purpose)
-    return importlib.import_module("tocsin_node.service.jobs.offline")

@@ -1,0 +1,81 @@
+"""The node's code, for commands that need it only in part. No other CLI module imports the node.
+
+Each function imports what it uses, so this module loads without the `node` extra. Call `need_node`
+before any of them. Commands that always need the node are in `tocsin_node.cli`.
+"""
+
+# ruff: noqa: PLC0415
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tocsin.cli._files import BadInput
+
+if TYPE_CHECKING:
+    from tocsin.diagnostics import DiskProbe
+    from tocsin.schedule import Schedule
+    from tocsin.types import Job, Preview
+    from tocsin_node.config import Config, NodeConfig
+
+
+def checked_config(path: Path) -> Config:
+    """Reads a cluster file as a node would. Raises BadInput with all of its errors."""
+    from tocsin_node import config
+
+    try:
+        return config.load(path)
+    except config.ConfigError as error:
+        raise BadInput(str(error)) from error
+
+
+def new_node(node_id: str, host: str) -> NodeConfig:
+    """The addresses of a node at HOST[:PORT]. Raises BadInput."""
+    from tocsin_node import provision
+
+    try:
+        return provision.new_node(node_id, host)
+    except provision.ERRORS as error:
+        raise BadInput(str(error)) from error
+
+
+def check_host(config: Config, node_id: str) -> tuple[list[str], list[str], DiskProbe]:
+    """The port problems, certificate problems and disk of a stopped node on this host."""
+    from tocsin_node import host_checks
+
+    return (
+        host_checks.port_problems(config, node_id),
+        host_checks.certificate_problems(config, node_id),
+        host_checks.probe_disk(config, node_id),
+    )
+
+
+def validate_job(job: Job, config: Config | None) -> None:
+    """Raises ValueError if a cluster would reject the job regardless of its state."""
+    from tocsin import _convert
+    from tocsin_node.service.jobs import offline
+
+    offline.validate(_convert.to_job(job), config)
+
+
+def preview_offline(
+    schedules: Sequence[Schedule], after: datetime | None = None, count: int = 1
+) -> Preview:
+    """Like `Client.preview`, with this machine's clock and installed time zone database."""
+    from tocsin import _convert
+    from tocsin_node.service.jobs import offline
+
+    now = datetime.now(UTC)
+    try:
+        response = offline.preview_schedules(
+            [_convert.to_schedule(each) for each in schedules],
+            now_ms=int(now.timestamp() * 1000),
+            after_ms=int((after or now).timestamp() * 1000),
+            count=count,
+        )
+    except ValueError as error:
+        raise BadInput(str(error)) from error
+    return _convert.from_preview(response)

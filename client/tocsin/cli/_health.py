@@ -1,0 +1,149 @@
+"""Asks every node for its status, and works out the leader, the quorum and the alarms."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from tocsin.cli._options import Settings
+from tocsin.errors import ApiError
+from tocsin.types import ClusterStatus, Member, NodeRole, Restored
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+# A node that takes longer to say how it is counts as not reachable.
+NODE_TIMEOUT_S = 3.0
+
+EXIT_DEGRADED = 8
+
+
+@dataclass(frozen=True)
+class Node:
+    """One node of the cluster and what it answered; `status` is None if it did not."""
+
+    id: str
+    api_address: str
+    status: ClusterStatus | None
+    learner: bool = False
+
+    @property
+    def role(self) -> NodeRole:
+        """As it sees itself."""
+        if self.status is None:
+            return NodeRole.UNKNOWN
+        own = [member.role for member in self.status.members if member.id == self.status.node_id]
+        return own[0] if own else NodeRole.UNKNOWN
+
+
+class Health:
+    """The state of a cluster according to its nodes, at least one of which has answered."""
+
+    def __init__(self, nodes: list[Node]) -> None:
+        self.nodes = nodes
+        self.answers = [node.status for node in nodes if node.status is not None]
+        self.leader = leader_of(self.answers)
+        # The leader knows most about the other nodes. Without its answer, any one will do.
+        self.best = next((a for a in self.answers if a.node_id == self.leader), self.answers[0])
+        self.members = {member.id: member for member in self.best.members}
+        self.voters = sum(not node.learner for node in nodes)
+
+    @property
+    def voters_up(self) -> int:
+        """The nodes that count towards the quorum: they replicate and can vote."""
+        return sum(
+            not node.learner and not node.status.rejoining and self.is_replicating(node)
+            for node in self.nodes
+            if node.status is not None
+        )
+
+    @property
+    def alarms(self) -> list[str]:
+        """The alarms of all nodes without repeats, the leader's first."""
+        alarms = list(self.best.alarms)
+        for node in self.nodes:
+            if node.status is None:
+                continue
+            alarms += node.status.alarms
+            if not self._is_linked(node):
+                alarms.append(
+                    f"node {node.id}: not connected to leader {self.leader}; check both logs"
+                )
+        return list(dict.fromkeys(alarms))
+
+    @property
+    def restored(self) -> Restored | None:
+        known = [answer.restored for answer in self.answers if answer.restored is not None]
+        return max(known, key=lambda restored: restored.index, default=None)
+
+    def is_replicating(self, node: Node) -> bool:
+        member = self.members.get(node.id)
+        stuck = member is not None and bool(member.replication_fault)
+        return node.status is not None and self._is_linked(node) and not stuck
+
+    def _is_linked(self, node: Node) -> bool:
+        """Whether the leader has a link to the node. One that answers clients may have none."""
+        member = self.members.get(node.id)
+        return not self.leader or node.id == self.leader or member is None or member.reachable
+
+
+def ask_nodes(settings: Settings) -> list[Node]:
+    """Asks every node of the cluster at once; those that do not answer are in the list too.
+
+    Raises:
+        tocsin.ConfigError: no cluster can be found in what was given.
+        Unavailable: only addresses are known, and none of them answers.
+    """
+    quick = replace(settings, timeout_s=min(settings.timeout_s, NODE_TIMEOUT_S))
+    with quick.client() as client:
+        addresses: Mapping[str, str] = client.nodes
+        if all(node_id == address for node_id, address in addresses.items()):
+            # Only addresses are known, perhaps of one node only; it knows the others.
+            members = client.cluster_status().members
+            return _ask_members(quick, members, [])
+        nodes = _ask(client, addresses, by_address=False)
+    answers = [node.status for node in nodes if node.status is not None]
+    newest = max(answers, key=lambda answer: (answer.term, answer.membership_index), default=None)
+    if newest is None or (
+        {each.id for each in newest.members} >= addresses.keys() and not newest.membership_index
+    ):
+        return nodes
+    return _ask_members(quick, newest.members, nodes)
+
+
+def _ask_members(settings: Settings, members: Sequence[Member], asked: list[Node]) -> list[Node]:
+    """The current members, which a cluster file or a credential file may not list."""
+    found = {node.id: node for node in asked}
+    if addresses := {each.id: each.api_address for each in members if each.id not in found}:
+        wider = replace(settings, config=None, endpoints=",".join(addresses.values()))
+        with wider.client() as client:
+            found |= {node.id: node for node in _ask(client, addresses, by_address=True)}
+    return [replace(found[each.id], learner=each.learner) for each in members]
+
+
+def _ask(client: Client, addresses: Mapping[str, str], *, by_address: bool) -> list[Node]:
+    def ask(node_id: str) -> Node:
+        try:
+            answer = client.cluster_status(addresses[node_id] if by_address else node_id)
+        except ApiError:
+            return Node(node_id, addresses[node_id], None)
+        return Node(node_id, addresses[node_id], answer)
+
+    with ThreadPoolExecutor(max_workers=len(addresses)) as threads:
+        return list(threads.map(ask, addresses))
+
+
+def leader_of(answers: list[ClusterStatus]) -> str:
+    """Id of the leader that the newest term knows; empty if it knows none.
+
+    A node that was cut off may still name the leader of an older term.
+    """
+    newest = max(answer.term for answer in answers)
+    return max(answer.leader_id for answer in answers if answer.term == newest)
+
+
+def majority(count: int) -> int:
+    """How many of `count` nodes have to be up."""
+    return count // 2 + 1

@@ -1,0 +1,65 @@
+"""A command group that imports each subcommand only when it is used."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from tocsin.cli._needs_node import INSTALL, has_node, need_node
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+
+class LazyGroup(click.Group):
+    """Lists and completes its subcommands without importing them.
+
+    `lazy` maps a command's name to its module and its one-line summary. The module defines the
+    command under that name.
+    """
+
+    def __init__(self, *args: Any, lazy: Mapping[str, tuple[str, str]], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._modules = {name: module for name, (module, _) in lazy.items()}
+        for name, (_, summary) in lazy.items():
+            self.add_command(_placeholder(name, summary))
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        listed, module = self.commands.get(cmd_name), self._modules.get(cmd_name)
+        if not listed or not module or (module.startswith("tocsin_node.") and not has_node()):
+            return listed
+        command: click.Command = getattr(importlib.import_module(module), cmd_name)
+        command.short_help = listed.short_help
+        return command
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl(self._summaries(ctx))
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        from click.shell_completion import CompletionItem  # noqa: PLC0415 - as click does
+
+        return [
+            CompletionItem(name, help=summary)
+            for name, summary in self._summaries(ctx)
+            if name.startswith(incomplete)
+        ] + click.Command.shell_complete(self, ctx, incomplete)
+
+    def _summaries(self, ctx: click.Context) -> list[tuple[str, str]]:
+        return [
+            (name, self.commands[name].get_short_help_str(80)) for name in self.list_commands(ctx)
+        ]
+
+
+def _placeholder(name: str, summary: str) -> click.Command:
+    """Stands for a command in listings, and runs in its place if the `node` extra is missing."""
+    return click.Command(
+        name,
+        callback=lambda: need_node(click.get_current_context().command_path),
+        context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+        help=f"{summary}\n\nThis command needs the server: {INSTALL}",
+        short_help=summary,
+    )
