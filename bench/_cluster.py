@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin import ApiError, AsyncClient
-from tocsin_node.loop_monitor import StallCause
+from tocsin_node.runtime.loop_monitor import StallCause
 from tocsin_node.verify.scratch import Scratch
 
 PATIENCE_S = 120.0

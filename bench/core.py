@@ -61,10 +61,10 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import capture, restore_chunks, snapshot
 from tocsin_node.core.store.state import State
-from tocsin_node.gc_tuning import set_thresholds
 from tocsin_node.leader.ticker import fire_groups
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
+from tocsin_node.runtime.gc_tuning import set_thresholds
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 

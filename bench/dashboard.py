@@ -21,7 +21,7 @@ import httpcore
 
 from bench import _cluster, mixed
 from bench._cluster import Cluster
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 
 PAGES = ("/", "/jobs", "/jobs?show=failing", "/jobs?q=absent", "/runs", "/forecast", "/queues")
 SAMPLES = 9

@@ -27,9 +27,9 @@ from pathlib import Path
 from typing import Any
 
 from bench._cluster import report, surroundings
-from tocsin_node import certs
-from tocsin_node.ports import free_ports
 from tocsin_node.raft.engine import Engine, RaftError, RaftOptions
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import certs
 
 NODES = ("n1", "n2", "n3")
 OUTSTANDING = (1, 16, 256)

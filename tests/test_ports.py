@@ -2,7 +2,7 @@ import socket
 
 import pytest
 
-from tocsin_node import ports
+from tocsin_node.runtime import ports
 
 
 def test_a_port_is_not_offered_again_before_its_node_binds_it(monkeypatch):

@@ -7,8 +7,9 @@ import pytest
 from click.testing import CliRunner
 
 from tocsin.cli import cli
-from tocsin_node import certs, config
-from tocsin_node.reloading import NodeCertificates, RootAdmins
+from tocsin_node import config
+from tocsin_node.security import certs
+from tocsin_node.security.reloading import NodeCertificates, RootAdmins
 from tocsin_node.web.serving import _BrowserCertificate
 
 CERT, KEY, CLUSTER = (

@@ -1,5 +1,6 @@
 """The Tocsin server. Each layer imports only from the layers listed below it.
 
+cli/                 the `tocsin` commands that need the node
 demo/                the fault-tolerance demo
 verify/, embedded/   fault-injection checks; an in-process cluster for tests (with pytest_plugin)
 server               one node's listeners, start and stop (run by __main__)
@@ -10,24 +11,16 @@ runlogs/             the log files of attempts, and their placement on members
 group                RaftGroup: connects the replica, the Raft engine and the leader loops
 leader/              leader-only loops: fire due jobs, dispatch runs, expire leases
 admission/           request validation and defaults
-metrics, restore     Prometheus metrics; restoring a backup
-rotation             replacing the CA
-host_checks          the doctor's tests of a node's host
-backups              checking a backup, or making one from a data folder
-web_process          starts and restarts the web process
+monitoring/          Prometheus metrics, liveness and readiness, checks of the host
+recovery/            checking, extracting and restoring backups
 fitness              whether this node is fit to lead
-metrics_http, probes the HTTP listener for metrics; liveness and readiness
-provision, reloading the files of a secured cluster: writing them; following their changes
 replica              this node's copy of the state, between the log and its readers
 planning/            which occurrences are due; backfill, audit and explain
 core/                the deterministic state machine: the state and its commands
 raft/                the replicated log: engine, transport, storage
 schedule/            cron expressions, intervals, calendars and time zones
-config, certs        the cluster file; TLS certificates
-clock/, gc_tuning    host and cluster time; garbage collector settings
-alarms, ports        conditions that need an operator; choosing free ports
-log_format           the formats of the node's own log
-loop_monitor         detects event-loop stalls
-slicing              time slices for long loops
-listening            listening sockets
+security/            TLS certificates, and the files of a secured cluster
+config/              the cluster file
+clock/               host and cluster time
+runtime/             sockets, log formats, alarms, garbage collection and time slices
 """

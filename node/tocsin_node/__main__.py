@@ -27,16 +27,16 @@ from typing import NoReturn
 
 from tocsin._transport import discovery
 from tocsin._transport.poller import serve_poller_eagerly
-from tocsin_node import gc_tuning
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
-from tocsin_node.log_format import log_to_stderr
-from tocsin_node.loop_monitor import LoopMonitor
 from tocsin_node.raft.engine import Engine, RaftError, StartRefused
 from tocsin_node.raft.errors import OPERATOR_ERRORS, NodeRemoved
 from tocsin_node.raft.startup import check_start
+from tocsin_node.runtime import gc_tuning
+from tocsin_node.runtime.log_format import log_to_stderr
+from tocsin_node.runtime.loop_monitor import LoopMonitor
 from tocsin_node.server import Server
-from tocsin_node.web_process import WebProcess
+from tocsin_node.web.process import WebProcess
 
 EXIT_OK = 0
 EXIT_NOT_STARTED = 1

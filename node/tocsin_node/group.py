@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable
 
-from tocsin_node.certs import CertificateError, TlsFiles, ensure, node_files
 from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA
@@ -24,7 +23,7 @@ from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.leader.zones import ZoneKeeper
-from tocsin_node.metrics import Load
+from tocsin_node.monitoring.metrics import Load
 from tocsin_node.raft.engine import (
     Engine,
     JournalFailed,
@@ -33,6 +32,7 @@ from tocsin_node.raft.engine import (
 )
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.schedule import ZoneDatabase
+from tocsin_node.security.certs import CertificateError, TlsFiles, ensure, node_files
 
 
 class RaftGroup:

@@ -16,8 +16,6 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Protocol, TypeVar
 
-from tocsin_node import gc_tuning
-from tocsin_node.alarms import Alarms
 from tocsin_node.clock import ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.core import machine
@@ -30,8 +28,10 @@ from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
+from tocsin_node.runtime import gc_tuning
+from tocsin_node.runtime.alarms import Alarms
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import keep_rules
-from tocsin_node.slicing import TimeSlice
 
 PROPOSE_TIMEOUT_S = 10.0
 FREED_AT_ONCE = 10_000  # records

@@ -21,22 +21,22 @@ from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
 from tocsin_node.api.registration import register_services
 from tocsin_node.api.relay import Relay
-from tocsin_node.certs import CertificateError
 from tocsin_node.clock import Clock, ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.group import RaftGroup
-from tocsin_node.listening import ALL_INTERFACES
-from tocsin_node.metrics import Metrics
-from tocsin_node.metrics_http import Protection
+from tocsin_node.monitoring.metrics import Metrics
+from tocsin_node.monitoring.metrics_http import Protection
 from tocsin_node.raft.engine import (
     AddressInUse,
     AddressRefused,
     Engine,
     TlsRefused,
 )
-from tocsin_node.reloading import NodeCertificates, Reloaded, RootAdmins
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.listening import ALL_INTERFACES
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
+from tocsin_node.security.certs import CertificateError
+from tocsin_node.security.reloading import NodeCertificates, Reloaded, RootAdmins
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.api import DEADLINE_S, config, free_address, running, until
 from tocsin._transport.addresses import split_address
-from tocsin_node import metrics_http, probes
 from tocsin_node.clock import HostClock
+from tocsin_node.monitoring import metrics_http, probes
 
 
 def with_https(folder, count):

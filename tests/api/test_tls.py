@@ -16,8 +16,8 @@ from tests.support.api import config, create, free_address, running, until
 from tocsin import AsyncClient, Unavailable
 from tocsin._transport import credentials
 from tocsin._transport.addresses import split_address
-from tocsin_node import certs, provision, reloading
 from tocsin_node.raft.engine import AddressInUse
+from tocsin_node.security import certs, provision, reloading
 from tocsin_node.server import Server
 
 

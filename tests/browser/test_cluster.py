@@ -9,7 +9,7 @@ from tests.support.cluster import SETTINGS, Cluster
 from tests.support.web_cluster import with_web
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.config import load
-from tocsin_node.provision import secure_in_place
+from tocsin_node.security.provision import secure_in_place
 from tocsin_node.verify.scratch import Scratch
 
 MARKUP = "<img src=x onerror=alert(1)>"

@@ -11,7 +11,7 @@ from playwright.async_api import expect
 from tests.support.api import free_address
 from tocsin import Context, Cron, Job, MisfirePolicy, RetryPolicy, Worker
 from tocsin.testing import Cluster
-from tocsin_node.alarms import Alarms
+from tocsin_node.runtime.alarms import Alarms
 from tocsin_node.web import backend
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings

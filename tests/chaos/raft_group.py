@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.raft_node import CLUSTER
-from tocsin_node import certs
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import certs
 
 PATIENCE_S = 60.0
 # Where a process ends: by a signal from outside, or in the middle of what its disk does.

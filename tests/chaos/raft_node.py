@@ -28,9 +28,9 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from tocsin_node import certs
 from tocsin_node.raft.engine import Engine, RaftError, RaftOptions, StartRefused
 from tocsin_node.raft.storage.disk import Disk
+from tocsin_node.security import certs
 
 CLUSTER = "chaos"
 WRITERS = 8

@@ -9,7 +9,8 @@ from cryptography import x509
 
 from tocsin._transport import credentials
 from tocsin.cli import cli
-from tocsin_node import certs, config
+from tocsin_node import config
+from tocsin_node.security import certs
 
 INIT = "cluster init prod n1=a.example n2=192.0.2.2:9000 n3=2001:db8::3"
 

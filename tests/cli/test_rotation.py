@@ -10,9 +10,9 @@ from tests.support.folders import fingerprint
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin.cli import cli
-from tocsin_node import certs, provision, rotation
-from tocsin_node.provision import ProvisionError
-from tocsin_node.rotation import NotLoaded, Rotation
+from tocsin_node.security import certs, provision, rotation
+from tocsin_node.security.provision import ProvisionError
+from tocsin_node.security.rotation import NotLoaded, Rotation
 
 STEPS = ("trust", "reissue", "finish")
 

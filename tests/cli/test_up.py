@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tocsin.cli import node
-from tocsin_node.ports import free_ports
+from tocsin_node.cli import node
+from tocsin_node.runtime.ports import free_ports
 
 DEADLINE_S = 60
 

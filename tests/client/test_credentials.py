@@ -11,7 +11,7 @@ from tocsin import ConfigError
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
 from tocsin.cli._options import Settings
-from tocsin_node import provision
+from tocsin_node.security import provision
 
 
 @pytest.fixture

@@ -11,11 +11,12 @@ from tests.support.cluster import PATIENCE_S
 from tests.support.folders import fingerprint
 from tests.support.released import SMALL_LOG
 from tocsin import Client, Job
-from tocsin_node import backups, config, restore
+from tocsin_node import config
 from tocsin_node.core.snapshot import capture
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.recovery import backups, restore
 from tocsin_node.verify.scratch import Scratch
 
 

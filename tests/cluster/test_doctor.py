@@ -12,8 +12,9 @@ from tests.support.cluster import PATIENCE_S, running
 from tocsin import Client, Job, Unavailable
 from tocsin.cli import cli
 from tocsin.cli.doctor import _checks
-from tocsin_node import config, host_checks
-from tocsin_node.listening import listen
+from tocsin_node import config
+from tocsin_node.monitoring import host_checks
+from tocsin_node.runtime.listening import listen
 from tocsin_node.verify.scratch import Scratch
 
 

@@ -7,12 +7,13 @@ import pytest
 
 from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import ApiError, AsyncClient, Job
-from tocsin_node import backups, provision, restore
 from tocsin_node.config import load
-from tocsin_node.ports import free_ports
 from tocsin_node.raft.errors import StartRefused
 from tocsin_node.raft.startup import check_start
 from tocsin_node.raft.storage.datadir import DataDir
+from tocsin_node.recovery import backups, restore
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import provision
 from tocsin_node.verify.scratch import Scratch
 
 

@@ -7,8 +7,8 @@ import yaml
 from tests.docs.reader import run
 from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import AsyncClient, Job
-from tocsin_node import provision
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import provision
 from tocsin_node.verify.scratch import Scratch
 
 

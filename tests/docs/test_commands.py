@@ -17,7 +17,7 @@ import pytest
 from tests.docs.pages import ROOT, WRITTEN, block, commands
 from tests.docs.reader import Reader, query, run, until, wait_until_healthy
 from tests.support.mailbox import mailbox
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 FOLLOWED = set()

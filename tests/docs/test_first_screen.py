@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 240.0

@@ -3,7 +3,7 @@
 from tests.docs.reader import run
 from tests.support.cluster import PATIENCE_S, running
 from tocsin import Client
-from tocsin_node import certs
+from tocsin_node.security import certs
 from tocsin_node.verify.scratch import Scratch
 
 

@@ -17,7 +17,7 @@ from tests.support.folders import fingerprint
 from tests.support.load import Load
 from tocsin import ApiError, AsyncClient, Job
 from tocsin._transport import credentials
-from tocsin_node import certs
+from tocsin_node.security import certs
 from tocsin_node.verify.scratch import Scratch
 
 

@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.leader import JOB, Node, freeze, together, until, virtual
 from tocsin.v1 import worker_pb2
-from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack, single_commands
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
@@ -18,6 +17,7 @@ from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.leader.dispatch import placement
 from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.leader.dispatch.sessions import FRAME_BYTES_MAX
+from tocsin_node.runtime import slicing
 from tocsin_node.schedule import jitter_ms
 
 

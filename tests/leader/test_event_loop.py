@@ -10,10 +10,10 @@ import time
 import pytest
 
 from tests.support.leader import HandClock, freeze, virtual
-from tocsin_node import slicing
 from tocsin_node.clock import HostClock
-from tocsin_node.loop_monitor import LoopMonitor, StallCause, Usage
-from tocsin_node.slicing import SharedSlice, TimeSlice
+from tocsin_node.runtime import slicing
+from tocsin_node.runtime.loop_monitor import LoopMonitor, StallCause, Usage
+from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
 
 async def longest_turn_ms(work):
@@ -83,7 +83,7 @@ def test_a_frozen_process_blames_the_host():
     program = """
 import asyncio
 from tocsin_node.clock import HostClock
-from tocsin_node.loop_monitor import LoopMonitor
+from tocsin_node.runtime.loop_monitor import LoopMonitor
 async def main():
     await LoopMonitor(HostClock().elapsed_ms, print).run()
 asyncio.run(main())

@@ -17,12 +17,12 @@ import pytest
 
 from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
-from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.leader.dispatch import placement
 from tocsin_node.raft.engine import NotLeader, OutcomeUnknown
 from tocsin_node.replica import Refused
+from tocsin_node.runtime import slicing
 
 STEPS = 150
 HISTORIES = 8 * int(os.environ.get("TOCSIN_HISTORIES", "1"))

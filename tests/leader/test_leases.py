@@ -191,8 +191,8 @@ async def test_a_new_leader_continues_each_lease_with_one_full_duration() -> Non
 def test_leases_are_taken_up_in_slices_and_found_before_their_turn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("tocsin_node.slicing.STEPS_PER_CHECK", 1)
-    monkeypatch.setattr("tocsin_node.slicing.SLICE_MS", 0)
+    monkeypatch.setattr("tocsin_node.runtime.slicing.STEPS_PER_CHECK", 1)
+    monkeypatch.setattr("tocsin_node.runtime.slicing.SLICE_MS", 0)
     count = 20
 
     @virtual

@@ -14,9 +14,9 @@ from tests.support.leader import JOB, Node, until, virtual
 from tocsin.v1 import run_pb2, worker_pb2
 from tocsin_node.core.model import RunState
 from tocsin_node.core.snapshot import capture
-from tocsin_node.metrics import QUEUES_MAX, Load, Metrics
-from tocsin_node.ports import free_ports
+from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.replica import Changes
+from tocsin_node.runtime.ports import free_ports
 
 
 def metrics(node: Node, address: str = "127.0.0.1:1") -> Metrics:

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.leader import Node, freeze, until, virtual
-from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import Successes
 from tocsin_node.core.model import Overlap, ScopeKind
 from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.runtime import slicing
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.queues import QueueService
 

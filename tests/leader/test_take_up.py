@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from tests.support.leader import JOB, Node, freeze, until, virtual
-from tocsin_node import slicing
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, Schedule, ScheduleKind
+from tocsin_node.runtime import slicing
 
 RUNS = 2_000
 LOOKS_MAX = 1_000  # between two turns of the event loop, by all loops together

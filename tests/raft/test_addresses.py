@@ -6,9 +6,9 @@ import socket
 import pytest
 
 from tests.support.raft import FAST, Cluster, until
-from tocsin_node import certs
 from tocsin_node.raft import _dialer, transport
 from tocsin_node.raft._dialer import Dialer, Unreachable
+from tocsin_node.security import certs
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tocsin_node import certs
-from tocsin_node.certs import CertificateError, NodeName, TlsFiles
+from tocsin_node.security import certs
+from tocsin_node.security.certs import CertificateError, NodeName, TlsFiles
 
 NOW = datetime.datetime(2030, 5, 1, tzinfo=datetime.UTC)
 

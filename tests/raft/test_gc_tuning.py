@@ -11,14 +11,14 @@ from collections import deque
 
 from tests.properties.world import World
 from tests.support.leader import Node
-from tocsin_node import gc_tuning
 from tocsin_node.core.model import Schedule, ScheduleKind
 from tocsin_node.core.snapshot import Captured, capture
+from tocsin_node.runtime import gc_tuning
 
 PATIENCE_S = 20.0
 GROWTH = """
 import gc
-from tocsin_node import gc_tuning
+from tocsin_node.runtime import gc_tuning
 gc_tuning.set_thresholds()
 before = gc.get_stats()[2]["collections"]
 kept = [[number] for number in range(500_000)]

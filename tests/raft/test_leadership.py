@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from tocsin_node import certs
 from tocsin_node.raft import _core
 from tocsin_node.raft import engine as engine_module
 from tocsin_node.raft import transport as transport_module
@@ -24,6 +23,7 @@ from tocsin_node.raft.engine import (
     TransferReason,
 )
 from tocsin_node.raft.transport import Refusal
+from tocsin_node.security import certs
 
 
 class Relay:

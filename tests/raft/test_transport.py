@@ -17,9 +17,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from tocsin_node import certs
-from tocsin_node.certs import NodeName, TlsFiles
-from tocsin_node.ports import free_ports
 from tocsin_node.raft import _frames
 from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
@@ -33,6 +30,9 @@ from tocsin_node.raft.transport import (
     Transport,
     TransportOptions,
 )
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import certs
+from tocsin_node.security.certs import NodeName, TlsFiles
 
 PING = {"type": "ping", "term": 1, "round": 1}
 

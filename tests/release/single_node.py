@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.support.cluster import PATIENCE_S, Cluster
 from tests.support.released import V0_1, python
 from tocsin_node import config
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 USER_PROGRAM = Path(__file__).with_name("user_program.py")

@@ -9,7 +9,8 @@ from tests.release.test_stored_data import final_column
 from tests.support.deployment import Deployment
 from tests.support.released import V0_1, python
 from tocsin import Job
-from tocsin_node import certs, config, provision
+from tocsin_node import config
+from tocsin_node.security import certs, provision
 
 
 def move(scratch):

@@ -14,10 +14,10 @@ import pytest
 from tests.support.api import DEADLINE_S, Cluster, config_text, create, refusal, running, until
 from tocsin import AsyncClient, errors
 from tocsin.v1 import cluster_pb2, run_pb2
-from tocsin_node import restore
 from tocsin_node.config import parse
 from tocsin_node.core import command as c
 from tocsin_node.raft.storage import backup
+from tocsin_node.recovery import restore
 
 
 def client(cluster: Cluster) -> AsyncClient:

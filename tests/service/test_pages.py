@@ -11,6 +11,7 @@ import pytest
 
 from tocsin_node.admission import RequestError
 from tocsin_node.clock import ClusterClock
+from tocsin_node.runtime.slicing import SLICE_MS
 from tocsin_node.service import _pages
 from tocsin_node.service._pages import (
     BUCKET_MAX,
@@ -22,7 +23,6 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
-from tocsin_node.slicing import SLICE_MS
 
 
 def test_a_token_leads_back_to_its_position() -> None:

@@ -4,7 +4,7 @@ from tests.leader.test_metrics import value
 from tests.support.api import config, create, running, until
 from tocsin.v1 import cluster_pb2, job_pb2
 from tocsin_node.leader import ticker
-from tocsin_node.metrics import Metrics
+from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.planning import planner
 
 MESSAGE = "the leader cannot plan this job: ValueError: bad rules"

@@ -27,7 +27,7 @@ from tocsin.v1 import (
     worker_pb2_grpc,
 )
 from tocsin_node.config import Config, parse
-from tocsin_node.provision import ADMIN_FILE, secure_in_place
+from tocsin_node.security.provision import ADMIN_FILE, secure_in_place
 from tocsin_node.server import Server
 
 DEADLINE_S = 20.0

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.docs.pages import block
 from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import AsyncClient
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 
 HOSTS = {"n1": "a.example", "n2": "b.example", "n3": "c.example"}
 

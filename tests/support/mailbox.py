@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from aiosmtpd.controller import Controller
 
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 
 
 @contextmanager

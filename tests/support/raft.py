@@ -17,8 +17,8 @@ import pysyncobj.pickle
 import pysyncobj.tcp_server
 import pytest
 
-from tocsin_node.ports import free_ports
 from tocsin_node.raft.engine import Engine, JournalFailed, LeaderEvent, RaftOptions
+from tocsin_node.runtime.ports import free_ports
 
 DEADLINE_S = 20.0
 FAST = RaftOptions(

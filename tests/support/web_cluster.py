@@ -15,7 +15,7 @@ from tests.support import access, api
 from tocsin import AsyncClient
 from tocsin._transport import credentials
 from tocsin_node.config import parse
-from tocsin_node.provision import secure_in_place
+from tocsin_node.security.provision import secure_in_place
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
 

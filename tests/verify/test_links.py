@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify import preload
 from tocsin_node.verify.relay import Relay, Route
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from tests.support.api import free_address
-from tocsin_node import certs
+from tocsin_node.security import certs
 from tocsin_node.web.backend import _SharedPool
 from tocsin_node.web.settings import Settings
 

@@ -19,9 +19,9 @@ from tocsin._transport.credentials import SERVER_NAME
 from tocsin._transport.retry import Failure
 from tocsin.cli import cli
 from tocsin.v1 import access_pb2
-from tocsin_node import certs
 from tocsin_node.config import load
-from tocsin_node.listening import listen
+from tocsin_node.runtime.listening import listen
+from tocsin_node.security import certs
 from tocsin_node.verify.scratch import Scratch
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.serving import serving

@@ -351,7 +351,7 @@ def test_a_name_is_connected_to_where_it_was_judged(monkeypatch: pytest.MonkeyPa
 
 
 def test_certificates_are_checked(tmp_path: Path) -> None:
-    from tocsin_node import certs
+    from tocsin_node.security import certs
 
     files = certs.ensure(tmp_path, "test", ["n1"])["n1"]
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -33,7 +33,7 @@ EXIT_CODES = {
 }
 
 _COMMANDS = {
-    "dev": ("tocsin.cli.dev", "Run a local node with workers and the dashboard."),
+    "dev": ("tocsin_node.cli.dev", "Run a local node with workers and the dashboard."),
     "job": ("tocsin.cli.job", "Create, inspect and control jobs."),
     "calendar": ("tocsin.cli.calendar", "Manage calendars of times when jobs must not run."),
     "run": ("tocsin.cli.run", "List, watch, wait for, cancel and retry runs."),
@@ -49,16 +49,16 @@ _COMMANDS = {
     "access": ("tocsin.cli.access", "Onboard teams; manage roles, grants and quotas."),
     "cluster": ("tocsin.cli.cluster", "Check node health, take backups, transfer leadership."),
     "doctor": ("tocsin.cli.doctor", "Find common problems and show how to fix them."),
-    "backup": ("tocsin.cli.backup", "Check a backup file, or make one from a stopped node."),
-    "restore": ("tocsin.cli.restore", "Restore a cluster's data directories from a backup."),
-    "config": ("tocsin.cli.config", "Validate and print the cluster configuration."),
-    "certs": ("tocsin.cli.certs", "Create and renew TLS certificates for the nodes."),
-    "up": ("tocsin.cli.node", "Start all nodes of a cluster file on this machine."),
-    "node": ("tocsin.cli.node", "Run one node of a cluster file."),
-    "web": ("tocsin.cli.web", "Serve the dashboard and the HTTP API."),
+    "backup": ("tocsin_node.cli.backup", "Check a backup file, or make one from a stopped node."),
+    "restore": ("tocsin_node.cli.restore", "Restore a cluster's data directories from a backup."),
+    "config": ("tocsin_node.cli.config", "Validate and print the cluster configuration."),
+    "certs": ("tocsin_node.cli.certs", "Create and renew TLS certificates for the nodes."),
+    "up": ("tocsin_node.cli.node", "Start all nodes of a cluster file on this machine."),
+    "node": ("tocsin_node.cli.node", "Run one node of a cluster file."),
+    "web": ("tocsin_node.cli.web", "Serve the dashboard and the HTTP API."),
     "completion": ("tocsin.cli.completion", "Print a shell completion script."),
-    "demo": ("tocsin.cli.demo", "Demonstrate failover on a temporary cluster."),
-    "verify": ("tocsin.cli.verify", "Inject faults and check Tocsin's guarantees."),
+    "demo": ("tocsin_node.cli.demo", "Demonstrate failover on a temporary cluster."),
+    "verify": ("tocsin_node.cli.verify", "Inject faults and check Tocsin's guarantees."),
 }
 
 

@@ -34,7 +34,7 @@ def checked_config(path: Path) -> Config:
 
 def new_node(node_id: str, host: str) -> NodeConfig:
     """The addresses of a node at HOST[:PORT]. Raises BadInput."""
-    from tocsin_node import provision
+    from tocsin_node.security import provision
 
     try:
         return provision.new_node(node_id, host)
@@ -44,7 +44,7 @@ def new_node(node_id: str, host: str) -> NodeConfig:
 
 def check_host(config: Config, node_id: str) -> tuple[list[str], list[str], DiskProbe]:
     """The port problems, certificate problems and disk of a stopped node on this host."""
-    from tocsin_node import host_checks
+    from tocsin_node.monitoring import host_checks
 
     return (
         host_checks.port_problems(config, node_id),

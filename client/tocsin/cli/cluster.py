@@ -26,7 +26,7 @@ BACKUP_LAG_MAX = 100
 @click.group(
     cls=LazyGroup,
     lazy={
-        "init": ("tocsin.cli.cluster_init", "Write the files for a cluster on several hosts."),
+        "init": ("tocsin_node.cli.cluster_init", "Write the files for a cluster on several hosts."),
         "member": ("tocsin.cli.member", "List, add and remove nodes."),
         "tzdata": ("tocsin.cli.tzdata", "Update the time zone database."),
     },

@@ -16,7 +16,7 @@ from tocsin_node.config._values import (
     read_address,
     read_name,
 )
-from tocsin_node.listening import ALL_INTERFACES
+from tocsin_node.runtime.listening import ALL_INTERFACES
 
 NODE_COUNTS = (1, 3, 5, 7)
 LOOPBACK = (

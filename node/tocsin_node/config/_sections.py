@@ -37,7 +37,7 @@ from tocsin_node.config._values import (
     size_bytes,
     whole_number,
 )
-from tocsin_node.listening import ALL_INTERFACES
+from tocsin_node.runtime.listening import ALL_INTERFACES
 
 # A profile is a pair of timings that fit each other; either value may still be given by itself.
 PROFILES: Mapping[str, Mapping[str, Tree]] = {

@@ -17,7 +17,7 @@ from tocsin_node.core.rules.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 _OWN = RequestKey("", b"")
 # Something came in between: the next look tells.

@@ -25,7 +25,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 PIECE_MAX = 200  # names that one piece deals with: applying it is one step of the event loop
 PIECE_DECISIONS_MAX = 1_000  # occurrences that the steps of one piece settle, but for the last step

@@ -18,7 +18,7 @@ from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 1_000
 

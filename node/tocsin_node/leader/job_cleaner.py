@@ -15,7 +15,7 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.jobs import DELETED_RUNS_MAX
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 log = logging.getLogger(__name__)
 

@@ -34,7 +34,7 @@ from tocsin_node.core.result import Rejected, Result
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 UNCONFIRMED_MS = 2_000  # from the grant to a sign that the assignment has arrived
 UNREAD_MS = 400  # after a frame of a worker process, until nothing of it is taken to be unread

@@ -30,7 +30,7 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Proposer, Replica
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers

@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 
-from tocsin_node import gc_tuning
 from tocsin_node.core.command import SetZones
 from tocsin_node.core.model import CalendarSpec, JobSpec, ZoneRules
 from tocsin_node.core.rules import zones
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Replica
+from tocsin_node.runtime import gc_tuning
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import ZoneDatabase
-from tocsin_node.slicing import TimeSlice
 
 LOOK_S = 1.0  # between two looks while a member is of an older release
 COMMAND_BYTES = 32 * 1024  # of rules in one command, unless those of one zone are more

@@ -20,8 +20,6 @@ from pathlib import Path
 
 import msgspec
 
-from tocsin_node import certs
-from tocsin_node.certs import CertificateError, NodeName, TlsFiles
 from tocsin_node.raft import _core
 from tocsin_node.raft._clock import DISK_LOW, Fitness, NodeClock
 from tocsin_node.raft._configuration_log import ConfigurationLog
@@ -76,7 +74,9 @@ from tocsin_node.raft.transport import (
     TransportOptions,
     check_address,
 )
-from tocsin_node.settling import read_settled
+from tocsin_node.security import certs
+from tocsin_node.security.certs import CertificateError, NodeName, TlsFiles
+from tocsin_node.security.settling import read_settled
 
 __all__ = [
     "AddressInUse",

@@ -30,9 +30,6 @@ from typing import Any, Protocol
 
 import pysyncobj.transport
 
-from tocsin_node import certs
-from tocsin_node.certs import NodeName
-from tocsin_node.listening import listen
 from tocsin_node.raft import _frames
 from tocsin_node.raft._dialer import Dialer, Unreachable
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
@@ -40,6 +37,9 @@ from tocsin_node.raft._poller import READ, WRITE, LoopPoller
 from tocsin_node.raft.errors import AddressInUse, AddressRefused, NodeRemoved, recovery_advice
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
+from tocsin_node.runtime.listening import listen
+from tocsin_node.security import certs
+from tocsin_node.security.certs import NodeName
 
 # From the first byte to hello and back.
 GREETING_TIMEOUT_S = 5.0

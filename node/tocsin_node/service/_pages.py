@@ -20,7 +20,7 @@ import msgspec
 
 from tocsin_node.admission import RequestError, Violation
 from tocsin_node.clock import ClusterClock
-from tocsin_node.slicing import TimeSlice
+from tocsin_node.runtime.slicing import TimeSlice
 
 # A page ends before it outgrows this; well below the limit of a message, 4 MiB.
 PAGE_BYTES_MAX = 3 * 1024 * 1024

@@ -27,6 +27,7 @@ from tocsin_node.raft.engine import (
     TransferReason,
 )
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.counts import restrict_status
@@ -34,7 +35,6 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.diagnostics import DiagnosticMethods
 from tocsin_node.service.members import MemberMethods
 from tocsin_node.service.routing import LeaderStatus
-from tocsin_node.slicing import TimeSlice
 
 # Writes wait while leadership moves, so it is tried for no longer than this.
 TRANSFER_TIMEOUT_S = 3.0

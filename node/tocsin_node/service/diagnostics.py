@@ -6,13 +6,13 @@ import asyncio
 
 from tocsin.diagnostics import DiskProbe
 from tocsin.v1 import cluster_pb2
-from tocsin_node import certs
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.host_checks import probe_disk
+from tocsin_node.monitoring.host_checks import probe_disk
 from tocsin_node.raft.members import PeerNode
 from tocsin_node.raft.transport import diagnose_link
-from tocsin_node.reloading import NodeCertificates
 from tocsin_node.replica import Replica
+from tocsin_node.security import certs
+from tocsin_node.security.reloading import NodeCertificates
 from tocsin_node.service.context import CallContext
 
 PROBE_WITHIN_S = 2.0  # less than a client waits for one try

@@ -15,7 +15,7 @@ from pathlib import Path
 from tocsin import ApiError, AsyncClient
 from tocsin._transport.cluster_file import endpoints
 from tocsin.types import ClusterStatus
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify import preload
 from tocsin_node.verify.history import Fault
 from tocsin_node.verify.relay import Relay, Route

@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tocsin_node.ports import free_ports
-from tocsin_node.provision import secure_in_place
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security.provision import secure_in_place
 
 STOP_PATIENCE_S = 10.0
 

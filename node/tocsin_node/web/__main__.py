@@ -1,4 +1,4 @@
-"""The web process of a node; see `tocsin_node.web_process`. It ends when its stdin closes."""
+"""The web process of a node; see `tocsin_node.web.process`. It ends when its stdin closes."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import signal
 import sys
 from pathlib import Path
 
-from tocsin_node.certs import CertificateError
 from tocsin_node.config import ConfigError, UnknownNode, load
-from tocsin_node.log_format import log_to_stderr
-from tocsin_node.settling import read_settled
+from tocsin_node.runtime.log_format import log_to_stderr
+from tocsin_node.security.certs import CertificateError
+from tocsin_node.security.settling import read_settled
 from tocsin_node.web.serving import StartError, run
 from tocsin_node.web.settings import Settings
 

@@ -15,10 +15,10 @@ import uvicorn
 from starlette.applications import Starlette
 
 from tocsin._transport.credentials import SERVER_NAME
-from tocsin_node.certs import CertificateError
-from tocsin_node.listening import listen
-from tocsin_node.reloading import NodeCertificates, Reloaded
-from tocsin_node.settling import read_settled
+from tocsin_node.runtime.listening import listen
+from tocsin_node.security.certs import CertificateError
+from tocsin_node.security.reloading import NodeCertificates, Reloaded
+from tocsin_node.security.settling import read_settled
 from tocsin_node.web.app import create_app
 from tocsin_node.web.settings import Settings
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tocsin_node.config import Config
-from tocsin_node.reloading import NodeCertificates
+from tocsin_node.security.reloading import NodeCertificates
 
 
 @dataclass(frozen=True, kw_only=True)

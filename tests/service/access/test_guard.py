@@ -12,8 +12,8 @@ from tocsin import AsyncClient, FailedPrecondition
 from tocsin._transport.credentials import format_hash, new_token, token_hash
 from tocsin.access import AccessPolicy, Principal
 from tocsin_node.config import load
-from tocsin_node.provision import secure_in_place
 from tocsin_node.raft.errors import NotLeader
+from tocsin_node.security.provision import secure_in_place
 from tocsin_node.server import Server
 from tocsin_node.service.access import guard
 

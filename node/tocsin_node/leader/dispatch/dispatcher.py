@@ -32,7 +32,7 @@ from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
-from tocsin_node.slicing import SharedSlice, TimeSlice
+from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 AHEAD_MAX = 50  # jobs that fire together, up to which their runs are granted in the same entry

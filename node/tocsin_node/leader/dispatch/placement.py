@@ -33,7 +33,7 @@ from tocsin_node.leader.dispatch.ready import (
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.leader.loop import SLEEP_MS_MAX
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
+from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
 
 BATCH_MAX = 500  # grants in one proposal; applying them is one step of every node's event loop
 SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, and at least one

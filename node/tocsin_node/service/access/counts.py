@@ -5,8 +5,8 @@ from __future__ import annotations
 from tocsin.v1 import cluster_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.store.state import State
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access.caller import Caller, Role
-from tocsin_node.slicing import TimeSlice
 
 
 async def restrict_status(

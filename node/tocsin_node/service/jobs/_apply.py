@@ -28,11 +28,11 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
 from tocsin_node.service.base import all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
-from tocsin_node.slicing import TimeSlice
 
 JOBS_MAX = 1_000  # of one call
 PART_JOBS = 250  # of one command: applying it is one step of the event loop

@@ -22,11 +22,11 @@ from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Run, idempotency_key, namespace_of
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.context import CallContext
-from tocsin_node.slicing import TimeSlice
 
 TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step

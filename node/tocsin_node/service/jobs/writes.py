@@ -27,6 +27,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import jitter_ms
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import ANONYMOUS
@@ -35,7 +36,6 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
-from tocsin_node.slicing import TimeSlice
 
 
 class JobWrites(ServiceBase):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
-from tocsin_node.slicing import ElapsedClock
+from tocsin_node.runtime.slicing import ElapsedClock
 
 QUICK_MS = 20  # a scan this short is repeated for every caller
 REST_FACTOR = 20  # a longer one is reused for this many times its duration

@@ -12,7 +12,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
-from tocsin_node.slicing import SHARED_SLICE_MS, TimeSlice
+from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
 
 # The pause after a round grows with the fleet, whose heartbeats would otherwise start one each.
 SESSIONS_PER_PAUSE_MS = 10

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from tocsin_node.slicing import ElapsedClock, TimeSlice
+from tocsin_node.runtime.slicing import ElapsedClock, TimeSlice
 
 PULSE_S = 0.5  # between two checks for a silent worker
 KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner

@@ -11,6 +11,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.leader.leases import Leases
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
@@ -25,7 +26,6 @@ from tocsin_node.service.workers._hello import (
 from tocsin_node.service.workers._merging import ReportMerger
 from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.stream import SessionStream
-from tocsin_node.slicing import SharedSlice
 
 REDIRECT_RETRY_MS = 50  # while nobody is known to lead; a successor is known a moment later
 

@@ -1,4 +1,4 @@
-"""`tocsin cluster init`: writes the files of a secured cluster with `tocsin_node.provision`."""
+"""`tocsin cluster init`: writes the files of a secured cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin.cli._needs_node import need_node
-from tocsin.cli.certs import days_option
+from tocsin_node.cli.certs import days_option
 
 
 @click.command(short_help="Write the files for a cluster on several hosts.")
@@ -38,7 +38,7 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
       tocsin cluster init prod --from cluster.yaml n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3:9000
     """
     need_node("tocsin cluster init")
-    provision = importlib.import_module("tocsin_node.provision")
+    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         config = provision.init(folder, members, source=source, days=days)
     except provision.ERRORS as error:

@@ -15,8 +15,8 @@ from tocsin._platform.files import sync_folder
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin.diagnostics import NodeDiagnostics
-from tocsin_node import certs
-from tocsin_node.provision import ProvisionError, node_certificates
+from tocsin_node.security import certs
+from tocsin_node.security.provision import ProvisionError, node_certificates
 
 NEXT_KEY = "ca.next.key"
 

@@ -24,7 +24,7 @@ STALL_S = 0.2  # lag from which a warning is logged
 SAMPLE_S = 0.1
 FRAMES_LOGGED = 6
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.loop_monitor")
 
 
 class StallCause(enum.StrEnum):

@@ -25,7 +25,7 @@ NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
 PUT_OFF_MAX = 23  # times that a leader puts one off
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.gc_tuning")
 
 
 def none_while_loading() -> None:

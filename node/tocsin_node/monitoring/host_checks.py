@@ -7,12 +7,12 @@ import tempfile
 from datetime import timedelta
 
 from tocsin.diagnostics import DiskProbe
-from tocsin_node import certs
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
-from tocsin_node.listening import listen
 from tocsin_node.raft.storage.disk import DISK
-from tocsin_node.reloading import NodeCertificates
+from tocsin_node.runtime.listening import listen
+from tocsin_node.security import certs
+from tocsin_node.security.reloading import NodeCertificates
 
 SYNCS = 9
 SYNCS_WITHIN_MS = 1_000

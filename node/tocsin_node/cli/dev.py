@@ -128,7 +128,7 @@ def _folder() -> Iterator[Any]:
     if not is_own(FOLDER):
         raise BadInput(f"{FOLDER.absolute()} belongs to another user")
     FOLDER.chmod(0o700)
-    provision = importlib.import_module("tocsin_node.provision")
+    provision = importlib.import_module("tocsin_node.security.provision")
     with (FOLDER / "lock").open("a") as file:
         try:
             lock(file.fileno(), wait=False)

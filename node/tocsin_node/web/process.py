@@ -20,7 +20,7 @@ RESTART_MIN_S = 1.0
 RESTART_MAX_S = 60.0
 STOP_S = 3.0
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.web_process")
 
 
 class WebProcess:

@@ -17,13 +17,13 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
-from tocsin_node.listening import listen
+from tocsin_node.runtime.listening import listen
 
 PATH = "/metrics"
 CONNECTIONS_MAX = 64
 IDLE_TIMEOUT_S = 5.0
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.metrics_http")
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""`tocsin restore`: data folders from a backup, made by `tocsin_node.restore`; no node may run."""
+"""`tocsin restore`: data folders from a backup; no node may run."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def restore(
 
 def _make(config: Any, node: str, backup: Path, **decided: Any) -> tuple[dict[str, Path], Any]:
     """The folders, by node id, and what was decided for them."""
-    module = importlib.import_module("tocsin_node.restore")
+    module = importlib.import_module("tocsin_node.recovery.restore")
     errors = importlib.import_module("tocsin_node.raft.errors")
     try:
         plan = module.plan(config, backup, **decided)

@@ -25,9 +25,9 @@ from tocsin._input import files as input_files
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
-from tocsin_node import certs
 from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.security import certs
 
 ADMIN_FILE = "admin.cred"
 CLUSTER_FILE = "cluster.yaml"

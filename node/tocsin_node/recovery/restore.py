@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from tocsin_node import backups
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.core.snapshot import held_runs
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.recovery import backups
 
 IN_FLIGHT_SHOWN = 1_000
 

@@ -21,8 +21,8 @@ _FOLLOWING = {"trust": "reissue", "reissue": "finish", "finish": "check"}
 
 
 def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
-    provision = importlib.import_module("tocsin_node.provision")
-    module = importlib.import_module("tocsin_node.rotation")
+    provision = importlib.import_module("tocsin_node.security.provision")
+    module = importlib.import_module("tocsin_node.security.rotation")
     admin = folder / provision.ADMIN_FILE
     if settings.credentials is None and admin.is_file():
         settings = replace(settings, credentials=str(admin))

@@ -1,4 +1,4 @@
-"""`tocsin certs`: the certificates by which nodes know each other, made by `tocsin_node.certs`."""
+"""`tocsin certs`: the certificates by which nodes know each other."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
     """
     need_node("tocsin certs")
     config = checked_config(settings.cluster_file)
-    module = importlib.import_module("tocsin_node.certs")
+    module = importlib.import_module("tocsin_node.security.certs")
     try:
         made = module.create(
             folder, config.cluster_id, config.node_ids, days=days, hosts=config.hosts()
@@ -92,7 +92,7 @@ def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days:
       tocsin certs issue n4 d.example --folder prod
     """
     need_node("tocsin certs")
-    provision = importlib.import_module("tocsin_node.provision")
+    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         node = provision.new_node(node_id, host)
         updated = provision.issue(folder, node, days=days, source=settings.config)
@@ -124,7 +124,7 @@ def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
     """
     need_node("tocsin certs")
     config = checked_config(settings.config) if settings.config else None
-    provision = importlib.import_module("tocsin_node.provision")
+    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         changed = provision.renew(folder, days=days, config=config)
     except provision.ERRORS as error:
@@ -161,7 +161,7 @@ def rotate(settings: Settings, /, *, folder: Path, step: str, days: int) -> None
       tocsin certs rotate data/certs trust -c cluster.yaml
     """
     need_node("tocsin certs")
-    from tocsin.cli._rotate import run_step  # noqa: PLC0415 - `tocsin cluster` imports this module
+    from tocsin_node.cli._rotate import run_step  # noqa: PLC0415 - `tocsin cluster` imports this module
 
     run_step(settings, folder, step, days)
 

@@ -28,17 +28,17 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
-from tocsin_node.loop_monitor import StallCause
-from tocsin_node.metrics_http import MetricsServer, Protection
-from tocsin_node.probes import Probes
+from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
+from tocsin_node.monitoring.probes import Probes
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.loop_monitor import StallCause
 
 REFRESH_S = 1.0
 QUEUES_MAX = 100  # further ones are counted together, as `other`
 SHORT_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 LONG_S = (0.01, 0.05, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600, 6 * 3600, 24 * 3600)
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.metrics")
 
 
 @dataclass(frozen=True)

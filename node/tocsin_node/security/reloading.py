@@ -13,14 +13,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-from tocsin_node import certs
 from tocsin_node.config import Config, ConfigError, load_auth
-from tocsin_node.settling import read_settled
+from tocsin_node.security import certs
+from tocsin_node.security.settling import read_settled
 
 POLL_S = 1.0
 _INVALID: tuple[type[Exception], ...] = certs.CertificateError, ConfigError
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("tocsin_node.reloading")
 
 _T = TypeVar("_T")
 

@@ -1,4 +1,4 @@
-"""`tocsin backup`: offline work on backup files, done by `tocsin_node.backups`."""
+"""`tocsin backup`: offline work on backup files, done by `tocsin_node.recovery.backups`."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def extract(settings: Settings, /, *, directory: Path, file: Path, force: bool) 
 
 def _call(function: str, *paths: Path) -> Any:
     need_node("tocsin backup")
-    module = importlib.import_module("tocsin_node.backups")
+    module = importlib.import_module("tocsin_node.recovery.backups")
     try:
         return getattr(module, function)(*paths)
     except module.ERRORS as error:

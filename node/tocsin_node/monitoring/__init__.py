@@ -1,0 +1,1 @@
+"""Metrics, health probes and checks of a node's host."""

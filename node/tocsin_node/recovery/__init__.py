@@ -1,0 +1,1 @@
+"""Checking backups, and restoring a cluster from one."""
