@@ -41,7 +41,7 @@ def table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def cli_page() -> Iterator[str]:
     root = click.Context(cli, info_name="tocsin", **cli.context_settings)
     yield "# CLI reference"
-    yield NOTICE.format("client/tocsin/cli")
+    yield NOTICE.format("client/tocsin/cli and node/tocsin_node/cli")
     yield from description(cli)
     yield command_table(root)
     yield "## Global options"

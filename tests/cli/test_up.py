@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tocsin_node.cli import node
+from tocsin_node.cli import up as command
 from tocsin_node.runtime.ports import free_ports
 
 DEADLINE_S = 60
@@ -86,7 +86,7 @@ def test_up_ends_when_a_node_cannot_start(cluster_file: Path) -> None:
 def test_who_leads_while_the_nodes_stop_is_no_news(
     cluster_file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    starter = node._Up(cluster_file, [], None, verbose=False)
+    starter = command._Up(cluster_file, [], None, verbose=False)
     asked = []
 
     async def leader(*_: object) -> tuple[str, int]:
@@ -95,8 +95,8 @@ def test_who_leads_while_the_nodes_stop_is_no_news(
             starter._stop()  # a node hands over as it stops, and another leads for a moment
         return f"n{len(asked)}", len(asked)
 
-    monkeypatch.setattr(node, "_leader", leader)
-    monkeypatch.setattr(node, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(command, "_leader", leader)
+    monkeypatch.setattr(command, "POLL_INTERVAL_S", 0)
     asyncio.run(asyncio.wait_for(starter._tell_who_leads(), DEADLINE_S))
     said = capsys.readouterr().out
     assert "n1 leads" in said

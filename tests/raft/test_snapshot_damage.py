@@ -10,7 +10,6 @@ import pytest
 
 from tests.raft.test_snapshot import SMALL, snapshots, write, write_past_snapshot
 from tests.support.raft import Member
-from tocsin_node import backups
 from tocsin_node.core.snapshot import capture, restore_chunks
 from tocsin_node.core.store.state import State
 from tocsin_node.raft import _snapshots
@@ -20,6 +19,7 @@ from tocsin_node.raft.options import RaftOptions
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.recovery import backups
 
 
 class FaultyDisk(Disk):

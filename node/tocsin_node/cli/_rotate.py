@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -15,26 +14,26 @@ from tocsin.cli._health import ask_nodes
 from tocsin.cli._options import Settings
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin.errors import FailedPrecondition, Unavailable
+from tocsin_node.security import provision
+from tocsin_node.security.rotation import NotLoaded, Rotation
 
 POLL_S = 0.25
 _FOLLOWING = {"trust": "reissue", "reissue": "finish", "finish": "check"}
 
 
 def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
-    provision = importlib.import_module("tocsin_node.security.provision")
-    module = importlib.import_module("tocsin_node.security.rotation")
     admin = folder / provision.ADMIN_FILE
     if settings.credentials is None and admin.is_file():
         settings = replace(settings, credentials=str(admin))
     deadline = time.monotonic() + settings.timeout_s
     while True:
         try:
-            rotation = module.Rotation(folder, days=days)
+            rotation = Rotation(folder, days=days)
             changed = getattr(rotation, step)(_members(settings))
             break
         except provision.ERRORS as error:
             raise BadInput(str(error)) from error
-        except module.NotLoaded as error:
+        except NotLoaded as error:
             if time.monotonic() >= deadline:
                 hint = "copy each node's certificate files to its host, then repeat this step"
                 raise FailedPrecondition(str(error), hint=hint) from error

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import importlib
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TypeVar
 
 import click
 
 from tocsin.cli import _output
 from tocsin.cli._files import READABLE_FILE
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, output_option, pass_settings
+from tocsin_node.recovery import backups
+
+_T = TypeVar("_T")
 
 
 @click.group()
@@ -41,7 +43,7 @@ def check(settings: Settings, /, *, file: Path) -> None:
     Examples:
       tocsin backup check monday.tocsin
     """
-    _show(settings, file, _call("check", file))
+    _show(settings, file, _call(backups.check, file))
 
 
 @backup.command(short_help="Make a backup from a stopped node's data directory.")
@@ -64,22 +66,20 @@ def extract(settings: Settings, /, *, directory: Path, file: Path, force: bool) 
         raise click.UsageError("a backup cannot be written to stdout: give a path")
     if file.exists() and not force:
         raise click.ClickException(f"{file} exists; --force replaces it")
-    for warning in _call("extract", directory, file):
+    for warning in _call(backups.extract, directory, file):
         _output.note(f"warning: {warning}")
-    _show(settings, file, _call("check", file))
+    _show(settings, file, _call(backups.check, file))
     _output.note("it includes every write that reached this node, even if it was not committed")
 
 
-def _call(function: str, *paths: Path) -> Any:
-    need_node("tocsin backup")
-    module = importlib.import_module("tocsin_node.recovery.backups")
+def _call(function: Callable[..., _T], *paths: Path) -> _T:
     try:
-        return getattr(module, function)(*paths)
-    except module.ERRORS as error:
+        return function(*paths)
+    except backups.ERRORS as error:
         raise click.ClickException(str(error)) from error
 
 
-def _show(settings: Settings, file: Path, found: Any) -> None:
+def _show(settings: Settings, file: Path, found: backups.Contents) -> None:
     time = f"{datetime.fromtimestamp(found.time_ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
     line = (
         f"{file}: valid backup of cluster {found.cluster_id} as of {time}; term {found.term}, "

@@ -1,22 +1,18 @@
-"""`tocsin certs`: the certificates by which nodes know each other."""
+"""The `tocsin certs` commands that create certificates. The group is in `tocsin.cli.certs`."""
 
 from __future__ import annotations
 
-import importlib
-import ssl
-from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
 import click
 
-from tocsin._input.files import read_text
-from tocsin._transport import credentials
 from tocsin.cli._bridge import checked_config
-from tocsin.cli._files import READABLE_FILE, BadInput
-from tocsin.cli._needs_node import need_node
+from tocsin.cli._files import BadInput
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin_node.cli._rotate import run_step
+from tocsin_node.security import certs, provision
 
 days_option = click.option(
     "--days",
@@ -27,19 +23,7 @@ days_option = click.option(
 )
 
 
-@click.group()
-@global_options
-def certs() -> None:
-    """Create and renew TLS certificates for the nodes.
-
-    \b
-    Examples:
-      tocsin certs create ./certs
-      tocsin certs renew prod
-    """
-
-
-@certs.command(short_help="Create a CA and a certificate for each node.")
+@click.command()
 @click.argument("folder", type=click.Path(path_type=Path))
 @days_option
 @global_options
@@ -56,20 +40,18 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
       tocsin certs create ./certs
       tocsin certs create /etc/tocsin/certs --days 365 -c cluster.yaml
     """
-    need_node("tocsin certs")
     config = checked_config(settings.cluster_file)
-    module = importlib.import_module("tocsin_node.security.certs")
     try:
-        made = module.create(
+        made = certs.create(
             folder, config.cluster_id, config.node_ids, days=days, hosts=config.hosts()
         )
-    except module.CertificateError as error:
+    except certs.CertificateError as error:
         raise BadInput(str(error)) from error
     click.echo(f"created a CA and {len(made)} certificates in {folder}, valid for {days} days")
     click.echo(f"put `certs: {folder}` under raft: in {settings.cluster_file}", err=True)
 
 
-@certs.command(short_help="Write the folder of a node that will join the cluster.")
+@click.command()
 @click.argument("node_id", metavar="ID")
 @click.argument("host", metavar="HOST[:PORT]")
 @click.option(
@@ -91,8 +73,6 @@ def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days:
     Examples:
       tocsin certs issue n4 d.example --folder prod
     """
-    need_node("tocsin certs")
-    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         node = provision.new_node(node_id, host)
         updated = provision.issue(folder, node, days=days, source=settings.config)
@@ -105,7 +85,7 @@ def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days:
     click.echo(f"  tocsin cluster member add {node.id} {quote(host)} --wait")
 
 
-@certs.command(short_help="Reissue the node certificates from the same CA.")
+@click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @days_option
 @global_options
@@ -122,9 +102,7 @@ def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
       tocsin certs renew prod
       tocsin certs renew data/certs --days 365
     """
-    need_node("tocsin certs")
     config = checked_config(settings.config) if settings.config else None
-    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         changed = provision.renew(folder, days=days, config=config)
     except provision.ERRORS as error:
@@ -140,7 +118,7 @@ def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
         )
 
 
-@certs.command(short_help="Replace the CA and all node keys without downtime.")
+@click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @click.argument("step", type=click.Choice(["trust", "reissue", "finish", "check"]))
 @days_option
@@ -160,47 +138,4 @@ def rotate(settings: Settings, /, *, folder: Path, step: str, days: int) -> None
       tocsin certs rotate prod trust
       tocsin certs rotate data/certs trust -c cluster.yaml
     """
-    need_node("tocsin certs")
-    from tocsin_node.cli._rotate import run_step  # noqa: PLC0415 - `tocsin cluster` imports this module
-
     run_step(settings, folder, step, days)
-
-
-@certs.command(short_help="Put a CA bundle into credential files.")
-@click.argument("bundle", type=READABLE_FILE)
-@click.argument("files", metavar="FILE...", type=READABLE_FILE, nargs=-1, required=True)
-@click.option("--force", is_flag=True, help="Also update files that share no CA with BUNDLE.")
-def trust(*, bundle: Path, files: tuple[Path, ...], force: bool) -> None:
-    """Replace the trusted CAs in each credential FILE with those in BUNDLE.
-
-    Tokens stay the same, and running clients and workers pick up the change.
-
-    \b
-    Examples:
-      tocsin certs trust prod/ca.crt ann.cred workers.cred
-    """
-    try:
-        store = _trust_store(read_text(bundle, "a CA bundle"))
-    except (ssl.SSLError, TypeError, ValueError) as error:
-        raise BadInput(f"{bundle}: expected CA certificates in PEM") from error
-    pem = "".join(map(ssl.DER_cert_to_PEM_cert, store.get_ca_certs(binary_form=True)))
-    if not pem:
-        raise BadInput(f"{bundle} has no CA certificate; use ca.crt")
-    names = [ca["subject"] for ca in store.get_ca_certs()]
-    found = {path: credentials.read(path) for path in files}
-    for path, old in found.items():
-        related = any(ca["subject"] in names for ca in _trust_store(old.ca).get_ca_certs())
-        if not related and not force:
-            raise BadInput(
-                f"{path} shares no CA with {bundle}; pass --force if the bundle is that of "
-                f"cluster {old.cluster_id}"
-            )
-    for path, old in found.items():
-        credentials.write(path.resolve(), replace(old, ca=pem), replace=True)
-        click.echo(path)
-
-
-def _trust_store(pem: str) -> ssl.SSLContext:
-    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    store.load_verify_locations(cadata=pem.encode("ascii", "ignore").decode())
-    return store

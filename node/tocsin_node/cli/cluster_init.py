@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from pathlib import Path
 from shlex import quote
 
@@ -10,11 +9,11 @@ import click
 
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
-from tocsin.cli._needs_node import need_node
 from tocsin_node.cli.certs import days_option
+from tocsin_node.security import provision
 
 
-@click.command(short_help="Write the files for a cluster on several hosts.")
+@click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @click.argument("members", metavar="ID=HOST[:PORT]...", nargs=-1, required=True)
 @click.option(
@@ -37,8 +36,6 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
       tocsin cluster init prod n1=a.example n2=b.example n3=c.example
       tocsin cluster init prod --from cluster.yaml n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3:9000
     """
-    need_node("tocsin cluster init")
-    provision = importlib.import_module("tocsin_node.security.provision")
     try:
         config = provision.init(folder, members, source=source, days=days)
     except provision.ERRORS as error:

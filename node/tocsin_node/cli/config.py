@@ -9,7 +9,6 @@ from click.core import ParameterSource
 
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import (
     Settings,
     config_option,
@@ -60,7 +59,6 @@ def validate(settings: Settings) -> None:
       tocsin config validate
       tocsin config validate /etc/tocsin/cluster.yaml
     """
-    need_node("tocsin config validate")
     found = checked_config(settings.cluster_file)
     nodes = ", ".join(found.node_ids)
     _output.note(f"{settings.cluster_file} is valid: cluster {found.cluster_id}, nodes {nodes}")
@@ -79,7 +77,6 @@ def show(settings: Settings) -> None:
       tocsin config show
       TOCSIN_RAFT__PROFILE=wan tocsin config show -o json | jq .raft
     """
-    need_node("tocsin config show")
     found = checked_config(settings.cluster_file)
     if settings.output in ("table", "wide"):
         settings.output = "yaml"

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import importlib
-
 import click
 
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, pass_settings
+from tocsin_node.demo.story import main
 
 
 @click.command()
@@ -26,8 +24,6 @@ def demo(ctx: click.Context, settings: Settings, /, *, keep: bool, config: str |
     Examples:
       tocsin demo
     """
-    need_node("tocsin demo")
     file = config or settings.config
     arguments = ["-c", str(file)] if file else []
-    main = importlib.import_module("tocsin_node.demo.story").main
     ctx.exit(main([*arguments, "--keep"] if keep else arguments))

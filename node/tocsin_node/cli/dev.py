@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
-import importlib
 import json
 import os
 import signal
@@ -13,7 +12,6 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -25,7 +23,6 @@ from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli import _output
 from tocsin.cli._children import Child
 from tocsin.cli._files import BadInput, list_files, read_text
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, pass_settings, zone_option
 from tocsin.cli._runs import output_of
 from tocsin.cli.crontab import import_
@@ -34,6 +31,8 @@ from tocsin.cli.run import print_change
 from tocsin.client import AsyncClient
 from tocsin.errors import InvalidArgument
 from tocsin.types import Run, RunState
+from tocsin_node.config import Config
+from tocsin_node.security import provision
 
 CLUSTER_FILE = FOLDER / "cluster.yaml"
 NODE = "n1"
@@ -45,7 +44,7 @@ POLL_S = 0.1
 OUTPUT_LINES = 10
 
 
-@click.command(short_help="Run a local node with workers and the dashboard.")
+@click.command()
 @click.argument(
     "source",
     metavar="[CRONTAB | JOBS.yaml]",
@@ -83,7 +82,6 @@ def dev(
       tocsin dev mycrontab
       tocsin dev jobs.yaml
     """
-    need_node("tocsin dev")
     if settings.target or settings.credentials:
         raise click.UsageError("tocsin dev runs its own node: omit -c, -e and --credentials")
     if tz and (source is None or _holds_jobs(source)):
@@ -122,13 +120,12 @@ def dev(
 
 
 @contextlib.contextmanager
-def _folder() -> Iterator[Any]:
+def _folder() -> Iterator[Config]:
     """Locks the folder, sets it up if necessary, and yields the node's configuration."""
     FOLDER.mkdir(mode=0o700, exist_ok=True)
     if not is_own(FOLDER):
         raise BadInput(f"{FOLDER.absolute()} belongs to another user")
     FOLDER.chmod(0o700)
-    provision = importlib.import_module("tocsin_node.security.provision")
     with (FOLDER / "lock").open("a") as file:
         try:
             lock(file.fileno(), wait=False)

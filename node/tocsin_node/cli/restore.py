@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import importlib
 import shlex
 from pathlib import Path
 from typing import Any
@@ -13,15 +12,17 @@ import click
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import READABLE_FILE
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
+from tocsin_node.config import Config
+from tocsin_node.raft.errors import RaftError
+from tocsin_node.recovery import restore as restoring
 
 ALL = "all"
 SHOWN = 20  # runs that are listed for people
 
 
-@click.command(short_help="Restore a cluster's data directories from a backup.")
+@click.command()
 @click.argument("backup", type=READABLE_FILE)
 @click.option(
     "--node",
@@ -79,7 +80,6 @@ def restore(
       tocsin restore monday.tocsin
       tocsin restore monday.tocsin --node n1 -c cluster.yaml
     """
-    need_node("tocsin restore")
     if (at is None) != (not incarnation):
         raise click.UsageError("--at and --incarnation must be given together")
     config = checked_config(settings.cluster_file)
@@ -106,12 +106,12 @@ def restore(
     )
 
 
-def _make(config: Any, node: str, backup: Path, **decided: Any) -> tuple[dict[str, Path], Any]:
+def _make(
+    config: Config, node: str, backup: Path, **decided: Any
+) -> tuple[dict[str, Path], restoring.Plan]:
     """The folders, by node id, and what was decided for them."""
-    module = importlib.import_module("tocsin_node.recovery.restore")
-    errors = importlib.import_module("tocsin_node.raft.errors")
     try:
-        plan = module.plan(config, backup, **decided)
+        plan = restoring.plan(config, backup, **decided)
         wanted = config.node_ids if node == ALL else [node]
         for node_id in wanted:
             folder = config.node_data_dir(node_id)
@@ -120,12 +120,14 @@ def _make(config: Any, node: str, backup: Path, **decided: Any) -> tuple[dict[st
                 raise click.ClickException(
                     f"{folder} is not empty: stop the node, move its folder away and keep it"
                 )
-        return {node_id: module.make(config, node_id, plan) for node_id in wanted}, plan
-    except (errors.RaftError, ValueError) as error:
+        return {node_id: restoring.make(config, node_id, plan) for node_id in wanted}, plan
+    except (RaftError, ValueError) as error:
         raise click.ClickException(str(error)) from error
 
 
-def _tell(plan: Any, made: dict[str, Path], missing: list[str], again: list[str]) -> None:
+def _tell(
+    plan: restoring.Plan, made: dict[str, Path], missing: list[str], again: list[str]
+) -> None:
     for node_id, folder in made.items():
         click.echo(f"{node_id}  {_output.safe(str(folder))}")
     click.echo(f"restored entry {plan.backup_index} of the backup; the log continues at {plan.at}")

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import importlib
-
 import click
 
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._numbers import Whole
+from tocsin_node.verify.runner import main
+from tocsin_node.verify.scenarios import SCENARIOS
 
 
 @click.command()
@@ -66,14 +65,13 @@ def verify(
       tocsin verify --scenario leader-kills --scenario flood --minutes 30
       tocsin verify --live 127.0.0.1:7102 --minutes 5
     """
-    need_node("tocsin verify")
     if live and (scenarios or everything or seeds > 1 or at_once > 1):
         raise click.UsageError("--live cannot be used with --scenario, --all, --seeds or --at-once")
     if minutes and seeds > 1:
         raise click.UsageError("--minutes cannot be used with --seeds")
     if namespace and not live:
         raise click.UsageError("--namespace needs --live")
-    known = sorted(importlib.import_module("tocsin_node.verify.scenarios").SCENARIOS)
+    known = sorted(SCENARIOS)
     for name in scenarios:
         if name not in known:
             raise click.UsageError(f"unknown scenario {name}; choose from {', '.join(known)}")
@@ -85,5 +83,4 @@ def verify(
     arguments += [f"--namespace={namespace}"] if namespace else []
     arguments += [f"--json={json_file}"] if json_file else []
     arguments += [f"--html={html_file}"] if html_file else []
-    main = importlib.import_module("tocsin_node.verify.runner").main
     ctx.exit(main([*arguments, f"--seeds={seeds}", f"--at-once={at_once}"]))

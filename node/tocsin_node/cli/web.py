@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 from pathlib import Path
-from typing import Any
 
 import click
+from starlette.applications import Starlette
 
 from tocsin._transport.addresses import is_address, is_loopback, join_address, split_address
+from tocsin._transport.channel import resolve
 from tocsin.cli._files import BadInput
-from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
+from tocsin_node.web import serving
+from tocsin_node.web.settings import Settings as WebSettings
 
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 
-@click.command(short_help="Serve the dashboard and the HTTP API.")
+@click.command()
 @click.option(
     "--listen",
     default="127.0.0.1:7100",
@@ -57,9 +58,6 @@ def web(
       tocsin web
       tocsin web --listen 0.0.0.0:8443 --host cron.example --cert web.crt --key web.key
     """
-    need_node("tocsin web")
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - help does not need gRPC
-
     if not is_address(listen):
         raise click.BadParameter("expected HOST:PORT", param_hint="--listen")
     if key and not cert:
@@ -71,8 +69,7 @@ def web(
     if cert is None and not is_loopback(listen):
         raise BadInput(f"listening on {listen} needs --cert, because users send their tokens")
     host, port = split_address(listen)
-    serving = importlib.import_module("tocsin_node.web.serving")
-    options = serving.Settings(
+    options = WebSettings(
         endpoints=nodes,
         listen=listen,
         cluster_id=nodes.cluster_id,
@@ -83,7 +80,7 @@ def web(
     )
     url = f"https://{join_address((*hosts, host)[0], port)}" if cert else f"http://{listen}"
 
-    def announce(app: Any) -> None:
+    def announce(app: Starlette) -> None:
         click.echo(f"Dashboard: {url}")
         if file is not None and is_private:
             click.echo(f"One-time login: {url}{app.state.links.issue(file.current().token)}")
