@@ -1,9 +1,10 @@
-"""Generates the CLI and configuration references from the commands and the config models."""
+"""Generates the CLI, configuration and job file references from the source."""
 
 from __future__ import annotations
 
 import argparse
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
@@ -13,6 +14,8 @@ from typing import Literal, get_args, get_origin
 import click
 from pydantic.fields import FieldInfo
 
+from tocsin._specs import job_fields, values
+from tocsin._specs.job_documents import FILE_KEYS
 from tocsin.cli import EXIT_CODES, cli
 from tocsin_node import config
 
@@ -24,11 +27,48 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
 `tocsin config validate` reports every error, and `tocsin config show` prints the effective values.
 
 - Unknown and duplicate keys are errors.
-- A duration has one unit: `500ms`, `1.5s`, `2m`, `1h`, `30d`.
+- A duration needs a unit, and can have several: `500ms`, `1.5s`, `30d`, `1h 30m`.
+  See [spellings](files.md#spellings).
 - A size has one unit: `100B`, `16KiB`, `1MiB`, `1GiB`.
 - Environment variables override every key except `version`, `cluster_id` and `nodes`. Write
   `TOCSIN_` and the key in capitals, with two underscores for the dot: `TOCSIN_DATA_DIR=/data`,
   `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`."""
+
+VARIABLES = {
+    "TOCSIN_CREDENTIALS": "The default for `--credentials`.",
+    "TOCSIN_ENDPOINTS": "The default for `--endpoints`.",
+    "TOCSIN_DEBUG": "Any non-empty value makes a failed command also print its Python traceback.",
+}
+
+JOB_FILE_INTRO = """\
+These are all the keys of a job in a [job file](../guide/jobs.md#job-files). A job needs `job`, and
+one of `command`, `url`, `http` or `handler`. Without a schedule, it runs only when it is triggered
+or follows another job.
+
+```yaml
+# report.yaml
+job: billing/report
+cron: "30 2 * * *"
+tz: Europe/Berlin
+command: ./report.sh
+max_attempts: 5
+labels: {team: pay}
+```
+
+```sh
+tocsin job validate -f report.yaml
+```
+
+Unknown keys are errors. The [cluster file](configuration.md) can change the defaults of the
+misfire, overlap, retry and lease keys.
+[Input files](files.md) covers YAML, JSON, and how to write durations and times."""
+
+# For keys whose option help makes sense only on the command line.
+JOB_FILE_HELP = {
+    "after": "Run after each success of `JOB`. Also `JOB:failure` and `JOB:any`.",
+    "at": "Run once at this time, such as 2026-11-29T07:00:00Z.",
+    "payload": "The handler's payload as text, or `@FILE` to read a file. Prefer `args`.",
+}
 
 
 def table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -46,6 +86,8 @@ def cli_page() -> Iterator[str]:
     yield command_table(root)
     yield "## Global options"
     yield table(("Option", "Description"), options(root))
+    yield "## Environment"
+    yield table(("Variable", "Effect"), ((code(name), text) for name, text in VARIABLES.items()))
     yield "## Exit codes"
     yield "Data goes to stdout. Errors, hints and progress go to stderr."
     yield table(("Code", "Meaning"), ((str(code), text) for code, text in EXIT_CODES.items()))
@@ -142,12 +184,60 @@ def allowed(field: FieldInfo) -> str:
     return ""
 
 
+def job_file_page() -> Iterator[str]:
+    yield "# Job file keys"
+    yield NOTICE.format("client/tocsin/_specs/job_fields.py")
+    yield JOB_FILE_INTRO
+    yield "## Keys that only files have"
+    rows = ((code(key), *cells) for key, cells in FILE_KEYS.items())
+    yield table(("Key", "Value", "Description"), rows)
+    yield (
+        "Give only one of `args`, `payload` and `payload_base64`. "
+        "[HTTP jobs](../guide/http.md#the-request) lists the keys of `http`. "
+        "Each key below is also an option of [`tocsin job create`](cli.md#tocsin-job-create)."
+    )
+    when, what = job_fields.SCHEDULE_FIELDS, job_fields.WORK_FIELDS
+    others = [field for field in job_fields.FIELDS if field not in (*when, *what)]
+    for title, fields in (("Schedule", when), ("Work", what), ("Policies and metadata", others)):
+        yield f"## {title}"
+        yield table(("Key", "Value", "Default", "Description"), map(job_file_row, fields))
+
+
+def job_file_row(field: job_fields.Field) -> tuple[str, ...]:
+    keys = {each.flag: code(each.key) for each in job_fields.FIELDS}
+    text = JOB_FILE_HELP.get(field.key, field.help)
+    if field.requires and f"--{field.requires}" not in text:
+        text += f" Needs {code(field.requires)}."
+    cells = (job_file_value(field), field.default, text)
+    return code(field.key), *(re.sub(r"--[a-z-]+", lambda m: keys[m[0]], cell) for cell in cells)
+
+
+def job_file_value(field: job_fields.Field) -> str:
+    kind = field.kind
+    if isinstance(kind, values.Pairs):
+        return f"mapping of {kind.metavar.lower().replace('=', ' to ')}"
+    if isinstance(kind, values.Number):
+        value = f"{kind.minimum} to {kind.maximum:,}"
+    elif isinstance(kind, values.Choice):
+        value = ", ".join(map(code, kind.names))
+    elif kind.metavar.islower():
+        value = ", ".join(map(code, kind.metavar.split("|")))
+    else:
+        value = kind.metavar.lower() if kind in (values.DURATION, values.INSTANT) else "text"
+    return f"{value}, or a list" if field.repeated else value
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory", type=Path)
     parser.add_argument("--check", action="store_true", help="write nothing; fail if out of date")
     arguments = parser.parse_args()
-    for name, page in (("cli.md", cli_page), ("configuration.md", configuration_page)):
+    pages = {
+        "cli.md": cli_page,
+        "configuration.md": configuration_page,
+        "job-file.md": job_file_page,
+    }
+    for name, page in pages.items():
         path, content = arguments.directory / name, ("\n\n".join(page()) + "\n").encode()
         if not arguments.check:
             path.write_bytes(content)

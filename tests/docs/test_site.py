@@ -14,16 +14,15 @@ README = """# Manual
 
 | Topic | Pages |
 | --- | --- |
-| Guides | [One](docs/one.md), [two](docs/two.md) |
+| Guides | [One](one.md), [two](two.md) |
 """
 
 
 def build(root, text, extra_page=None):
-    (root / "docs").mkdir()
     (root / "README.md").write_text(README)
     (root / "cluster.yaml").write_text("cluster_id: example\n")
-    (root / "docs/one.md").write_text(f"# One\n\n{text}\n")
-    (root / "docs/two.md").write_text("# Two\n\n## A heading\n\nXylophone\n")
+    (root / "one.md").write_text(f"# One\n\n{text}\n")
+    (root / "two.md").write_text("# Two\n\n## A heading\n\nXylophone\n")
     if extra_page:
         (root / extra_page).write_text("# Extra\n")
     zensical = ROOT / ".tools/zensical/bin/zensical"
@@ -38,20 +37,20 @@ def build(root, text, extra_page=None):
 
 
 def test_a_site_has_navigation_search_and_linked_sources(tmp_path):
-    text = "[a](two.md#a-heading), [b](../cluster.yaml), `[c](not-a-link)`"
+    text = "[a](two.md#a-heading), [b](cluster.yaml), `[c](not-a-link)`"
     assert build(tmp_path, text) is None
     site = tmp_path / "build/docs/site"
-    page = (site / "docs/one.html").read_text()
+    page = (site / "one.html").read_text()
     assert "Guides" in page
-    assert 'href="../cluster.yaml.html"' in page
+    assert 'cluster.yaml.html"' in page
     assert "cluster_id" in (site / "cluster.yaml.html").read_text()
     assert "Xylophone" in (site / "search.json").read_text()
 
 
-@pytest.mark.parametrize("link", ["three.md", "two.md#absent", "#absent", "../absent.yaml"])
+@pytest.mark.parametrize("link", ["three.md", "two.md#absent", "#absent", "absent.yaml"])
 def test_a_broken_link_fails_the_build(tmp_path, link):
     assert link.rpartition("#")[2] in build(tmp_path, f"[a]({link})")
 
 
 def test_a_page_outside_the_navigation_fails_the_build(tmp_path):
-    assert "docs/extra.md" in build(tmp_path, "", "docs/extra.md")
+    assert "extra.md" in build(tmp_path, "", "extra.md")

@@ -41,9 +41,15 @@ FILE_BYTES_MAX = 64 * MIB
 
 _JSON_KEYS = ("args", "http")
 _PAYLOAD_KEYS = ("args", "payload_base64")
-# What a document has beside the options of `tocsin job create`.
-_OWN_KEYS = ("job", "schedules", "args", "http", "payload_base64")
-_KEYS = frozenset({*_OWN_KEYS, *(field.key for field in FIELDS)})
+# The keys that are not options of `tocsin job create`, each with its value and description.
+FILE_KEYS = {
+    "job": ("name", "Required. `namespace/job`, or a bare name in the `default` namespace."),
+    "schedules": ("list of mappings", "Several schedules, each with its own schedule keys."),
+    "args": ("mapping", "Keyword arguments for `handler`, sent as JSON."),
+    "http": ("mapping", "A whole HTTP request, instead of `url` and its keys."),
+    "payload_base64": ("text", "A binary payload for `handler`, in Base64."),
+}
+_KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
 _SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
 _SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.

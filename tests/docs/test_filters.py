@@ -1,0 +1,36 @@
+"""The filter reference lists the terms that the node accepts, and no others."""
+
+import re
+
+import pytest
+
+from tests.docs.pages import ROOT
+from tocsin_node.admission import FILTER_CHARS_MAX, Violations
+from tocsin_node.core.model import Cause, RunState
+from tocsin_node.service import _filters
+
+PAGE = (ROOT / "docs/reference/filters.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("title", "parse", "allowed"),
+    [
+        ("Runs", _filters.run_filter, _filters.RUN_TERMS),
+        ("Jobs", _filters.job_filter, _filters.JOB_TERMS),
+        ("Queues", _filters.queue_filter, _filters.QUEUE_TERMS),
+    ],
+)
+def test_terms(title, parse, allowed):
+    section = PAGE.split(f"## {title}\n")[1].split("\n## ")[0]
+    terms = re.findall(r"(?m)^\| `(.+?)` \|", section)
+    faults = Violations()
+    parse(" ".join(terms), faults)
+    faults.refuse_if_any()
+    keys = set(re.findall(r"\b[a-z_]+\b", allowed.replace("{key}", "")))
+    keys -= {"a", "and", "as", "false", "or", "such", "time", "true", "with"}
+    assert {re.match(r"\w+", term)[0] for term in terms} == keys
+
+
+def test_values_and_limit():
+    assert [each for each in (*RunState, *Cause) if f"`{each}`" not in PAGE] == []
+    assert f"{FILTER_CHARS_MAX:,} characters" in PAGE

@@ -1,0 +1,118 @@
+"""Follows the tutorial, and compares each command's output with the text block below it."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import blocks
+from tests.docs.reader import TIMEOUT_S, until
+from tocsin_node.ports import free_ports
+
+KEEPS_RUNNING = re.compile(r"^tocsin dev |python3 worker\.py$| &$")
+VARIES = re.compile(r"manual-[\w-]+|CES?T|\d{4}-[\d-]+ [\d:,]+|(?<=[:#n])\d+|(?<=term )\d+")
+
+
+def shows(output, shown):
+    """Whether the output has the shown lines in order. `...` stands for text that is left out."""
+    actual = iter(" ".join(VARIES.sub("*", line).split()) for line in output.splitlines())
+    for line in shown.splitlines():
+        parts = " ".join(VARIES.sub("*", line).split()).split("...")
+        if line != "..." and not any(re.fullmatch(pattern(parts), each) for each in actual):
+            return False
+    return True
+
+
+def pattern(parts):
+    return ".*".join(map(re.escape, parts))
+
+
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [
+        ("state  SUCCEEDED\n...\nconnected to n3", True),
+        ("state  FAILED", False),
+        ("connected to n1\nstate  SUCCEEDED", False),
+    ],
+)
+def test_output_is_compared(shown, expected):
+    assert shows("state SUCCEEDED\ncause TRIGGER\nconnected to n1\n", shown) is expected
+
+
+class Terminals(ExitStack):
+    """Runs commands in one folder. Closing it stops those that keep running, newest first."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.folder = folder
+        self.environment = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")}
+        self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self.output = folder / "output"
+        self.count = 0
+
+    def follow(self, script):
+        """Runs a block, and returns whether its commands exited as documented."""
+        self.count += 1
+        self.output = self.folder / f"output-{self.count}"
+        for line in script.splitlines():
+            if line.startswith("export "):
+                self.environment.update([line.removeprefix("export ").split("=")])
+                continue
+            with self.output.open("ab") as output:
+                process = subprocess.Popen(
+                    ["bash", "-c", f"exec env {line.removesuffix(' &')}"],
+                    cwd=self.folder,
+                    env=self.environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                )
+            self.callback(stop, process)
+            code = re.search(r"# exits (\d+)", line)
+            expected = int(code[1]) if code else 0
+            if not KEEPS_RUNNING.search(line) and process.wait(TIMEOUT_S) != expected:
+                return False
+        return True
+
+    def printed(self):
+        return self.output.read_text()
+
+
+def stop(process):
+    process.send_signal(signal.SIGTERM)
+    try:
+        process.wait(TIMEOUT_S)
+    finally:
+        process.kill()
+
+
+def free_address(_):
+    """An address of its own, so that the three ports after the reserved one are free too."""
+    (port,) = free_ports(1)
+    return f"127.1.{port // 256}.{port % 256}:{port}"
+
+
+def test_the_tutorial_prints_what_it_shows(tmp_path):
+    with Terminals(tmp_path) as terminals:
+        for block in blocks("docs/tutorial.md"):
+            print(block.text)
+            if block.file:
+                (tmp_path / block.file).parent.mkdir(exist_ok=True)
+                (tmp_path / block.file).write_text(block.text)
+            elif block.language == "text":
+                try:
+                    until(lambda b=block: shows(terminals.printed(), b.text), "the shown output")
+                finally:
+                    print(f"printed:\n{terminals.printed()}")
+            elif block.text == "tocsin cluster status\n":
+                until(lambda b=block: terminals.follow(b.text), "a healthy cluster")
+            else:
+                if "cluster init" in block.text:
+                    terminals.close()  # "stop the worker and tocsin dev"
+                script = re.sub(r"localhost:\d+", free_address, block.text)
+                assert terminals.follow(script), terminals.printed()
