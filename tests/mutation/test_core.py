@@ -447,7 +447,7 @@ MUTATIONS = (
     Mutation(
         "an occurrence is covered by a run of another definition",
         occurrences._covering,
-        "checks.executed_alike(state.spec_of(run), job.spec)",
+        "same_execution(state.spec_of(run), job.spec)",
         "True",
     ),
     # -- jobs, requests, retention

@@ -28,6 +28,7 @@ from tocsin_node.admission.fields import (
     time_ms,
 )
 from tocsin_node.config import Config
+from tocsin_node.core.job_traits import has_relative_names
 from tocsin_node.core.model import (
     DAY_MS,
     DEFAULT_NAMESPACE,
@@ -256,7 +257,7 @@ class SpecReader:
         else:
             spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
         valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX
-        if (base is None or known is None) and valid and not (spec.exclusions or spec.notify):
+        if (base is None or known is None) and valid and not has_relative_names(spec):
             for cache in (self._policies, self._schedules):
                 if len(cache) >= CACHED_MAX:
                     cache.clear()

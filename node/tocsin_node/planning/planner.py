@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from tocsin_node.core.command import Decision, Plan, ReplanJob, ReplanZones, SettleJob
+from tocsin_node.core.job_traits import has_own_plan
 from tocsin_node.core.model import (
     SECOND_MS,
     CalendarSpec,
@@ -126,7 +127,7 @@ def known(job: Job, now_ms: int) -> Answer | None:
     """The answer of `due`, if it is cached from a job with the same schedules and next time."""
     spec = job.template
     kept = _answers.get(id(spec.schedules))
-    if kept is None or spec.jitter_ms or spec.exclusions:
+    if kept is None or has_own_plan(spec):
         return None
     _, nominal_ms, answer = kept
     if nominal_ms != job.next_time_ms or not 0 <= now_ms - nominal_ms <= spec.misfire_grace_ms:
@@ -144,7 +145,7 @@ def _shared(answer: Answer) -> Answer:
 def _keep(job: Job, answer: Answer, now_ms: int) -> None:
     """Keeps an answer on time, if other jobs of the same schedules and next time get it too."""
     decisions, spec = answer[0], job.template
-    if len(decisions) != 1 or spec.jitter_ms or needs_anchor(spec.schedules):
+    if len(decisions) != 1 or has_own_plan(spec) or needs_anchor(spec.schedules):
         return
     nominal_ms = decisions[0].occurrence_ms
     if nominal_ms is None or nominal_ms != job.next_time_ms:

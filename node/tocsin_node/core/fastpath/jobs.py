@@ -14,7 +14,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
-from tocsin_node.core.model import Job, JobSpec
+from tocsin_node.core.job_traits import has_links
+from tocsin_node.core.model import Job
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules import alerts, checks, storage, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
@@ -43,7 +44,9 @@ def create_all(state: State, command: CreateJobs) -> bool:
     """Stores the jobs, if that takes no more than this; False: nothing was done."""
     names, count = command.names, len(command.names)
     templates = list(map(state.interner.decoded, command.definitions))
-    if not _has_room(state, names) or _need_checks(state, templates):
+    if not _has_room(state, names):
+        return False
+    if any(has_links(spec) or zones.refusal(state, spec) for spec in templates):
         return False
     payloads = _each(command.payloads, count)
     if storage.payload_refusal(state, sum(map(len, payloads))) is not None:
@@ -100,14 +103,6 @@ def _has_room(state: State, names: list[str]) -> bool:
         <= state.access.job_limit(namespace, limits.jobs_per_namespace)
         for namespace, more in count_namespaces(names).items()
     )
-
-
-def _need_checks(state: State, templates: list[JobSpec]) -> bool:
-    """Whether more than names and limits may forbid a job of these definitions."""
-    for spec in templates:
-        if spec.after or spec.exclusions or spec.notify is not None or zones.refusal(state, spec):
-            return True
-    return False
 
 
 def _due_times(planned: list[int | None], delays_ms: list[int]) -> list[int | None]:

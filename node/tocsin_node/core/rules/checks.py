@@ -7,10 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec.structs import replace
-
 from tocsin_node.core.command import RequestKey
-from tocsin_node.core.model import FINAL_STATES, Job, JobSpec, Request, Run
+from tocsin_node.core.model import FINAL_STATES, Job, Request, Run
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
@@ -78,21 +76,3 @@ def no_job(name: str) -> Rejected:
 
 def no_run(name: str) -> Rejected:
     return Rejected(Reason.RUN_NOT_FOUND, f"no run {name}", {"run": name})
-
-
-def executed_alike(made: JobSpec, present: JobSpec) -> bool:
-    """Whether two definitions differ at most in their description and in when the job fires."""
-    return made is present or present == replace(
-        made,
-        schedules=present.schedules,
-        overlap=present.overlap,
-        misfire=present.misfire,
-        misfire_grace_ms=present.misfire_grace_ms,
-        catchup_limit=present.catchup_limit,
-        jitter_ms=present.jitter_ms,
-        max_runs=present.max_runs,
-        exclusions=present.exclusions,
-        on_excluded=present.on_excluded,
-        calendars=present.calendars,
-        description=present.description,
-    )

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
+from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     Cause,
     Job,
@@ -252,7 +253,7 @@ def _covering(state: State, job: Job, own: RunIndex) -> str | None:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
     for name in newest_first:
         run = state.runs[name]
-        if run.version == job.version or checks.executed_alike(state.spec_of(run), job.spec):
+        if run.version == job.version or same_execution(state.spec_of(run), job.spec):
             return name
     return None
 

@@ -27,6 +27,7 @@ from tocsin_node.core.command import (
     SaveCheckpoint,
     SweepRuns,
 )
+from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     AttemptOutcome,
     Lease,
@@ -426,7 +427,7 @@ def cannot_retry(state: State, name: str) -> Reason | None:
 def _requeue(state: State, run: Run, current_definition: bool) -> None:
     job, again = state.jobs[run.job], anew(state, run)
     if current_definition and run.version != job.version:
-        if run.checkpoint and not checks.executed_alike(state.spec_of(run), job.spec):
+        if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
             # The new handler or payload may not understand the old one's checkpoint.
             again = changed(again, checkpoint=b"")
         again = replace(again, version=job.version, template=job.template)

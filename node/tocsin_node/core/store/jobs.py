@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Hashable
 from typing import TypeVar
 
+from tocsin_node.core.job_traits import has_links
 from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
@@ -58,7 +59,7 @@ def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
             index_key(state, job)
         if template.exclusions:
             use_calendars(state, template, +1)
-        if template.after or template.exclusions or template.notify is not None:
+        if has_links(template):
             _index_after(state, None, job)
         if job.watch is not None:
             state.alerts.index(job)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
 
+from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.dispatch.capacity import JOB, Capacity, key_scope
@@ -372,9 +373,7 @@ class Placement:
 
     def _can_start_at_once(self, job: Job) -> bool:
         spec = job.template
-        if spec.concurrency_key or spec.max_concurrent_runs or spec.start_deadline_ms is not None:
-            return False
-        if self._replica.state.access.withholds(spec.queue, job.name):
+        if has_gates(spec) or self._replica.state.access.withholds(spec.queue, job.name):
             return False
         return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
 

@@ -23,6 +23,7 @@ from tocsin_node.admission.jobs import CACHED_BYTES_MAX, SpecReader
 from tocsin_node.config import Config
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
+from tocsin_node.core.job_traits import has_relative_names
 from tocsin_node.core.model import JobSpec
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
@@ -149,8 +150,7 @@ class Reader:
         shape = self._specs.read(job, faults, field)
         if len(written) > CACHED_BYTES_MAX:
             return shape
-        # Calendars and watched jobs are named relative to the job's namespace.
-        if len(faults.found) == before and not shape.exclusions and shape.notify is None:
+        if len(faults.found) == before and not has_relative_names(shape):
             if len(self._known) >= SHAPES_MAX:
                 self._known.clear()
             self._known[written] = shape

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.command import CreateJobs, RequestKey, encode_definition
+from tocsin_node.core.job_traits import has_links
 from tocsin_node.core.model import JobSpec, Schedule
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import zones_of
@@ -111,7 +112,7 @@ class Shapes:
 
     def _begun(self, one: Wanted, now_ms: int) -> _Timing | None:
         """The timing of a job, with the next time of jobs that are created now."""
-        if one.shape.after or one.shape.exclusions or one.shape.notify is not None:
+        if has_links(one.shape):
             return None
         kept = self._resolved(one.shape)
         if kept.from_ms <= now_ms < kept.until_ms:

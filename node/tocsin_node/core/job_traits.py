@@ -1,0 +1,82 @@
+"""What each field of a job definition means to the caches and fast paths that group jobs.
+
+Every field of `JobSpec` needs a row. Rules read this table, so changing the traits of a released
+field changes how old log entries replay.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from operator import attrgetter
+
+from tocsin_node.core.model import JobSpec
+
+
+class Trait(enum.Flag):
+    NONE = 0
+    # Affects the runs themselves. After it changes, an older run neither covers new occurrences
+    # nor keeps its checkpoint.
+    EXECUTION = enum.auto()
+    # Refers to other stored objects, so the job is checked and indexed on its own, not in a batch.
+    LINK = enum.auto()
+    # Holds names relative to the job's namespace, so its validation cannot be cached.
+    RELATIVE = enum.auto()
+    # Moves or drops occurrences, so the job cannot share a plan with others of the same schedules.
+    OWN_PLAN = enum.auto()
+    # Can hold back a due run, so the run is not granted in the entry that creates it.
+    GATE = enum.auto()
+
+
+TRAITS = {
+    "handler": Trait.EXECUTION,
+    "payload": Trait.EXECUTION,
+    "content_type": Trait.EXECUTION,
+    "queue": Trait.EXECUTION,
+    "schedules": Trait.NONE,
+    "overlap": Trait.NONE,
+    "misfire": Trait.NONE,
+    "misfire_grace_ms": Trait.NONE,
+    "catchup_limit": Trait.NONE,
+    "jitter_ms": Trait.OWN_PLAN,
+    "retry": Trait.EXECUTION,
+    "lease_duration_ms": Trait.EXECUTION,
+    "attempt_timeout_ms": Trait.EXECUTION,
+    "priority": Trait.EXECUTION,
+    "labels": Trait.EXECUTION,
+    "start_deadline_ms": Trait.EXECUTION | Trait.GATE,
+    "max_runs": Trait.NONE,
+    "max_concurrent_runs": Trait.EXECUTION | Trait.GATE,
+    "concurrency_key": Trait.EXECUTION | Trait.GATE,
+    "max_concurrent_per_key": Trait.EXECUTION,
+    "after": Trait.EXECUTION | Trait.LINK,
+    "must_succeed_within_ms": Trait.EXECUTION,
+    "exclusions": Trait.LINK | Trait.RELATIVE | Trait.OWN_PLAN,
+    "on_excluded": Trait.NONE,
+    "calendars": Trait.NONE,
+    "notify": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE,
+    "description": Trait.NONE,
+}
+
+
+def _values(trait: Trait) -> Callable[[JobSpec], object]:
+    return attrgetter(*(name for name, traits in TRAITS.items() if trait in traits))
+
+
+def _is_set(trait: Trait) -> Callable[[JobSpec], bool]:
+    """A test of whether any field with this trait differs from its default."""
+    values = _values(trait)
+    defaults = values(JobSpec(""))
+    return lambda spec: values(spec) != defaults
+
+
+has_links = _is_set(Trait.LINK)
+has_relative_names = _is_set(Trait.RELATIVE)
+has_own_plan = _is_set(Trait.OWN_PLAN)
+has_gates = _is_set(Trait.GATE)
+_execution = _values(Trait.EXECUTION)
+
+
+def same_execution(one: JobSpec, other: JobSpec) -> bool:
+    """Whether a run of one definition can stand in for a run of the other."""
+    return one is other or _execution(one) == _execution(other)
