@@ -1,0 +1,37 @@
+"""Plays many seeds of the scheduler simulation, or replays one with its trace."""
+
+import argparse
+import sys
+import time
+
+from tests.scheduler_sim.simulation import Violation, play
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.scheduler_sim", description=__doc__)
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=2_000, help="how many seeds")
+    parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one seed")
+    arguments = parser.parse_args()
+    if arguments.replay is not None:
+        play(arguments.replay, verbose=True)
+        return 0
+    began, failed, starts, terms = time.process_time(), 0, 0, 0
+    for seed in range(arguments.first, arguments.first + arguments.seeds):
+        try:
+            sim = play(seed)
+        except Violation as violation:
+            failed += 1
+            print(violation, flush=True)
+        else:
+            starts += len(sim.history.starts)
+            terms += sim.cluster.log.term
+    print(
+        f"{arguments.seeds} seeds from {arguments.first}, {failed} failed; "
+        f"{starts} handler calls, {terms} terms; {time.process_time() - began:.1f} s of CPU"
+    )
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

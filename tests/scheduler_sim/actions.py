@@ -1,0 +1,119 @@
+"""What users do, through the real client. To add an action, list it in `ACTIONS`.
+
+An action gets the simulation and a job name. Several begin at the same instant, mostly on one job.
+"""
+
+import asyncio
+import contextlib
+from datetime import timedelta
+
+from tests.scheduler_sim.workers import HANDLERS, QUEUES
+from tocsin.errors import Unavailable
+from tocsin.schedule import Cron
+from tocsin.types import Job, OverlapPolicy, Queue, RetryPolicy
+from tocsin_node.core.model import RunState
+
+JOBS = ("default/a", "default/b", "default/c")
+SCHEDULES = ((), (Cron("*/2 * * * * *"),), (Cron("*/3 * * * * *"),), (Cron("*/3 * * * * *"),))
+
+
+def definition(sim, name):
+    """A random definition, with a payload that no other has."""
+    choice = sim.rng.choice
+    return Job(
+        name=name,
+        handler=choice(HANDLERS),
+        queue=choice(QUEUES),
+        payload=b'{"edit": %d}' % sim.number(),
+        schedules=choice(SCHEDULES),
+        overlap_policy=choice((OverlapPolicy.ALLOW, choice(list(OverlapPolicy)))),
+        lease_duration=timedelta(seconds=choice((3, 4, 6))),
+        attempt_timeout=choice((None, None, timedelta(seconds=2))),
+        max_concurrent_runs=choice((0, 0, 0, 2)),
+        retry_policy=RetryPolicy(
+            max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
+        ),
+    )
+
+
+def _some_runs(sim, job, *states):
+    runs = sim.history.state.runs.values()
+    names = [run.name for run in runs if run.job == job and run.state in states]
+    return sim.rng.sample(names, min(len(names), 3))
+
+
+async def edit(sim, job):
+    await sim.client.apply_job(definition(sim, job))
+
+
+async def trigger(sim, job):
+    payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.3 else None
+    await sim.client.trigger(job, payload=payload)
+
+
+async def trigger_many(sim, job):
+    await sim.client.trigger_many([job, *sim.rng.choices(JOBS, k=3)])
+
+
+async def retry(sim, job):
+    """Also names active runs, which a cancellation may have ended by then."""
+    states = RunState.FAILED, RunState.CANCELLED, RunState.PENDING, RunState.RETRY_WAIT
+    if names := _some_runs(sim, job, *states):
+        await sim.client.retry_runs(names, current_definition=sim.rng.random() < 0.6)
+
+
+async def retry_all(sim, job):
+    await sim.client.retry_matching("*", job, current_definition=sim.rng.random() < 0.6)
+
+
+async def cancel(sim, job):
+    if names := _some_runs(sim, job, RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT):
+        await sim.client.cancel_runs(names)
+
+
+async def cancel_all(sim, job):
+    await sim.client.cancel_matching("*", job)
+
+
+async def pause_job(sim, job):
+    await sim.client.pause_job(job)
+    await asyncio.sleep(sim.duration())
+    await sim.client.resume_job(job)
+
+
+async def pause_queue(sim, job):
+    queue = sim.rng.choice(QUEUES)
+    await sim.client.pause_queue(queue)
+    await asyncio.sleep(sim.duration())
+    await sim.client.resume_queue(queue)
+
+
+async def limit_queue(sim, job):
+    limit = sim.rng.choice((0, 1, 3))
+    await sim.client.set_queue(Queue(name=sim.rng.choice(QUEUES), max_concurrent_runs=limit))
+
+
+async def recreate(sim, job):
+    """Sends both requests together, or one after the other."""
+    deleted = sim.act(_delete, job)
+    if sim.rng.random() < 0.5:
+        await deleted
+    await edit(sim, job)
+
+
+async def _delete(sim, job):
+    await sim.client.delete_job(job, cancel_active_runs=True)
+
+
+async def drain_worker(sim, job):
+    if sim.workers:
+        deadline = sim.rng.choice((None, timedelta(seconds=1)))
+        with contextlib.suppress(Unavailable):  # the worker did not acknowledge
+            await sim.client.drain_worker(sim.rng.choice(sim.workers).id, deadline=deadline)
+
+
+ACTIONS = (
+    *(edit, trigger, trigger_many) * 2,
+    *(retry, retry_all, cancel, cancel_all),
+    *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
+)

@@ -1,0 +1,141 @@
+"""What must hold. To add a check, subclass `Check` and list it in `CHECKS`."""
+
+from collections import Counter
+
+from tocsin_node.core.model import RunState, idempotency_key
+
+
+class Check:
+    """Each hook asserts what it can."""
+
+    def __init__(self, sim):
+        self.sim = sim
+        self.history = sim.history
+
+    def run_changed(self, run):
+        """An entry has changed a run."""
+
+    def started(self, start):
+        """A handler was called."""
+
+    def tick(self):
+        """Called twice a second."""
+
+    def healed(self):
+        """All faults and actions have ended."""
+
+    def awaited(self):
+        """Describes what has yet to happen since `healed`. It must all happen in time."""
+        return []
+
+
+class ExecutedAsRecorded(Check):
+    def started(self, start):
+        grant = self.history.grants.get((start.run, start.token))
+        assert grant, f"{start.run} started with token {start.token}, which was never granted"
+        run, context = grant.run, start.context
+        pairs = {
+            "payload": (start.payload, grant.payload),
+            "handler": (start.handler, run.template.handler),
+            "queue": (context.queue, run.template.queue),
+            "worker": (start.worker.id, run.lease.worker_id),
+            "attempt": (context.attempt, run.lease.attempt),
+            "max_attempts": (context.max_attempts, run.template.retry.max_attempts),
+            "checkpoint": (context.checkpoint, run.checkpoint),
+            "idempotency key": (context.idempotency_key, idempotency_key(run)),
+        }
+        for name, (executed, recorded) in pairs.items():
+            assert executed == recorded, f"{run.name} ran with {name} {executed}, not {recorded}"
+        assert run.template.queue in start.worker.queues, f"{run.name} ran in another queue"
+
+    def run_changed(self, run):
+        if run.state is RunState.SUCCEEDED:
+            key = run.name, run.last_token
+            returned = self.history.results.get(key)
+            assert run.result == returned, f"{run.name} has result {run.result}, not {returned}"
+            executed = self.history.grants[key].run.version
+            assert run.version == executed, f"{run.name} ran version {executed}, not {run.version}"
+
+
+class StartsWithinAttempts(Check):
+    """Each manual retry gives a run all its attempts again."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._starts = Counter()
+        self._leases = set()
+
+    def started(self, start):
+        lease = start.run, start.token
+        assert lease not in self._leases, f"{start.run} started twice with token {start.token}"
+        self._leases.add(lease)
+        run = self.history.grants[lease].run
+        key, allowed = (idempotency_key(run), run.hand_retry_count), run.template.retry.max_attempts
+        self._starts[key] += 1
+        count = self._starts[key]
+        assert count <= allowed, f"{run.name} started {count} times with max_attempts {allowed}"
+
+
+class TokensRise(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._leases = {}
+
+    def run_changed(self, run):
+        if run.lease is None:
+            return
+        now = run.lease.token, run.lease.instance_id
+        before = self._leases.get(run.name, (0, ""))
+        assert now == before or now[0] > before[0], f"{run.name} went from {before} to {now}"
+        self._leases[run.name] = now
+
+
+class NoFalseAlarm(Check):
+    """Nothing here needs an operator, except that nodes are down."""
+
+    def tick(self):
+        for node in self.sim.cluster.nodes.values():
+            if not node.loop.frozen:
+                alarms = node.group.replica.alarms.by_kind(leads=node.group.leadership.serves)
+                del alarms["replication"]
+                assert not any(alarms.values()), f"{node.id} raised an alarm: {alarms}"
+
+
+class EveryRunEnds(Check):
+    def healed(self):
+        self._index = self.history.state.index
+
+    def awaited(self):
+        state = self.history.state
+        runs = (state.runs[name] for name in (*state.leases, *state.waiting))
+        return [f"{run.name} is {run.state}" for run in runs if run.create_index <= self._index]
+
+
+class EveryJobFiresAgain(Check):
+    _index = None
+
+    def healed(self):
+        self._index = self.history.state.index
+        self._fired = set()
+
+    def run_changed(self, run):
+        is_new = self._index is not None and run.create_index > self._index
+        if is_new and run.nominal_time_ms is not None and run.state is RunState.SUCCEEDED:
+            self._fired.add(run.job)
+
+    def awaited(self):
+        return [
+            f"{job.name} has not run on schedule"
+            for job in self.history.state.jobs.values()
+            if job.template.schedules and not job.deleted and job.name not in self._fired
+        ]
+
+
+CHECKS = (
+    ExecutedAsRecorded,
+    StartsWithinAttempts,
+    TokensRise,
+    NoFalseAlarm,
+    EveryRunEnds,
+    EveryJobFiresAgain,
+)

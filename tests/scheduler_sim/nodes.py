@@ -1,0 +1,86 @@
+"""Three real servers, each on a loop of its own."""
+
+import functools
+import math
+
+from tests.scheduler_sim.consensus import SlowEngine, SlowLog
+from tests.scheduler_sim.network import Endpoint
+from tests.scheduler_sim.process import Host, Loop
+from tocsin_node.clock import SharedClock
+from tocsin_node.embedded import cluster as embedded
+from tocsin_node.embedded.wire import Port
+from tocsin_node.server import Server
+
+_config = functools.cache(lambda: embedded._config(3))
+
+
+class Node:
+    """One life of a node."""
+
+    def __init__(self, sim, log, node_id):
+        self.id = node_id
+        self.loop = Loop(sim)
+        self.endpoint = Endpoint(sim, self.loop)
+        self.dead = False
+        self.silent = False  # its machine is gone too, so nothing refuses connections
+        self.server = Server(
+            _config(),
+            node_id,
+            on_fatal=sim.crashed,
+            clock=SharedClock(Host(sim.world)),
+            make_engine=lambda replica: SlowEngine(log, node_id, replica, self.loop),
+            dial=self.endpoint.dial,
+        )
+        self.group = self.server.group
+        self.port = Port(self.server.interceptor)
+        self.server.register(self.port)
+        self.group.replica.subscribe(sim.history.applied)
+        log.up[node_id] = self.group.engine
+        log.announce(self.group.engine)
+        self.loop.call_soon(self.group.leadership.start)
+
+
+class Cluster:
+    def __init__(self, sim):
+        self._sim = sim
+        self.addresses = dict(_config().api_addresses())
+        self.log = SlowLog(sim, list(self.addresses))
+        self.nodes = {node_id: Node(sim, self.log, node_id) for node_id in self.addresses}
+        self._ids = {address: node_id for node_id, address in self.addresses.items()}
+        self._elect()
+
+    @property
+    def leader(self):
+        """The node that has a majority, if any."""
+        return self.nodes.get(self.log.leader_id)
+
+    def at(self, address):
+        return self.nodes[self._ids[address]]
+
+    def change_leader(self, *, election, noticed_after=0.0):
+        self.log.depose(noticed_after=noticed_after)
+        self._sim.world.after(election, self._elect)
+
+    def kill(self, node, *, silent, restart_after):
+        node.dead, node.silent = True, silent
+        node.loop.freeze_for(math.inf)
+        del self.log.up[node.id]
+        for connection in list(self._sim.connections):
+            if not silent and node.endpoint in (connection.node.endpoint, connection.endpoint):
+                connection.reset()
+        self._sim.later(restart_after, self._restart, node.id)
+
+    def _restart(self, node_id):
+        self.nodes[node_id] = Node(self._sim, self.log, node_id)
+
+    def _elect(self):
+        awake = [node for node in self.nodes.values() if not node.loop.frozen]
+        if len(awake) < 2:
+            self._sim.later(0.5, self._elect)
+            return
+        self.log.elect(self._sim.rng.choice(awake).id)
+        for engine in self.log.up.values():
+            if not engine.is_serving:  # a deposed leader notices in its own time
+                self.log.announce(engine)
+            else:
+                self._sim.world.after(1.0, self.log.announce, engine)

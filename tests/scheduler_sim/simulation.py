@@ -1,0 +1,219 @@
+"""Plays one seed: actions and faults for some seconds, then calm until all checks are satisfied."""
+
+import contextlib
+import itertools
+import logging
+import random
+from datetime import UTC, datetime
+
+from tests.scheduler_sim import actions, workers
+from tests.scheduler_sim.checks import CHECKS
+from tests.scheduler_sim.faults import FAULTS
+from tests.scheduler_sim.history import History
+from tests.scheduler_sim.network import Endpoint
+from tests.scheduler_sim.nodes import Cluster
+from tests.scheduler_sim.process import Host, Loop, isolated
+from tests.sim.loop import World
+from tocsin.client import AsyncClient
+from tocsin.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound
+from tocsin_node.schedule import use_packaged_zones
+
+STEPS = 10  # instants at which actions or a fault begin
+RECOVER_WITHIN = 60.0
+TICK = 0.5
+# Concurrent actions cause these. Any other error of a request is a violation.
+REFUSALS = (AlreadyExists, Conflict, FailedPrecondition, NotFound)
+
+
+class Violation(AssertionError):
+    pass
+
+
+def play(seed, *, checks=CHECKS, script=None, verbose=False):
+    """Returns the finished simulation, or raises Violation.
+
+    Args:
+        script: takes the place of the random steps; it gets the simulation when workers are ready.
+        verbose: print the trace, with the log lines of nodes and workers.
+    """
+    use_packaged_zones()
+    sim = Simulation(seed, checks, verbose)
+    with isolated(sim.world, seed), _logging_to(sim):
+        try:
+            sim.start()
+            (script or Simulation.random_steps)(sim)
+            sim.recover()
+        finally:
+            sim.close()
+    return sim
+
+
+class Simulation:
+    def __init__(self, seed, checks, verbose):
+        self.seed = seed
+        self.verbose = verbose
+        self.rng = random.Random(seed)
+        self.world = World()
+        self.number = itertools.count(1).__next__
+        self.trace = []
+        self.loops, self.workers, self.connections = [], [], {}
+        self.history = History(self)
+        self.faulty = True
+        self.behaviours = [workers.succeed]
+        self._checks = [check(self) for check in checks]
+        self._actions = []
+        self._calm_time = 0.0  # when the last fault ends
+        self._failure = None
+        self._closed = False
+
+    # For actions, faults and scripts
+
+    def now(self):
+        return datetime.fromtimestamp(Host(self.world).wall_ms() / 1_000, UTC)
+
+    def duration(self):
+        """Seconds, often close to the protocol's timeouts."""
+        return self.rng.uniform(*self.rng.choice(((0, 0.1), (0, 1.5), (1.5, 3.5), (0, 5))))
+
+    def lasting(self, seconds=None):
+        """The duration of a fault that begins now. Recovery is measured from its end."""
+        seconds = self.duration() if seconds is None else seconds
+        self._calm_time = max(self._calm_time, self.world.now + seconds)
+        return seconds
+
+    def later(self, seconds, callback, *args):
+        self.world.after(self.lasting(seconds), lambda: self._closed or callback(*args))
+
+    def act(self, action, job):
+        async def request():
+            with contextlib.suppress(*REFUSALS):
+                await action(self, job)
+
+        self.note(f"{action.__name__} {job}")
+        self._actions.append(self.endpoint.loop.spawn(request()))
+        return self._actions[-1]
+
+    def inject(self, fault):
+        self.note(f"fault: {fault.__name__}")
+        fault(self)
+
+    def run_for(self, seconds):
+        self.run_until(lambda: False, seconds)
+
+    def run_until(self, condition, seconds=RECOVER_WITHIN):
+        end, step = [], self.world.step
+        self.world.after(seconds, end.append, True)
+        while not (end or self._failure or condition()):
+            step()
+        if self._failure:
+            raise self._failure
+        return condition()
+
+    def note(self, text):
+        if not self._closed:
+            self.trace.append((self.world.now, text))
+            if self.verbose:
+                print(f"{self.world.now:8.3f} {text}")
+
+    def check(self, hook, *args):
+        for check in self._checks:
+            try:
+                getattr(check, hook)(*args)
+            except Exception as error:
+                self.fail(f"{type(check).__name__}: {error}", error)
+
+    def crashed(self, error):
+        self.fail(f"unexpected {error!r}", error)
+
+    def fail(self, message, cause=None):
+        """Keeps the first failure. Raising it here would let the product catch it."""
+        if self._failure is None:
+            self._failure = Violation(
+                f"seed {self.seed} at {self.world.now:.3f} s: {message}\n"
+                f"replay: python -m tests.scheduler_sim --replay {self.seed}"
+            )
+            self._failure.__cause__ = cause
+
+    # Phases
+
+    def start(self):
+        self.cluster = Cluster(self)
+        self.endpoint = Endpoint(self, Loop(self))
+        self.client = AsyncClient(self.endpoint.pool(), timeout=RECOVER_WITHIN)
+        for queue in workers.QUEUES:
+            workers.WorkerProcess(self, (queue,))
+        if self.rng.random() < 0.3:
+            workers.WorkerProcess(self, workers.QUEUES)
+        self._tick()
+        self.run_until(lambda: len(self.cluster.leader.group.dispatcher.workers()) >= 2)
+
+    def random_steps(self):
+        """Each seed uses only a few kinds of fault, since one kind often repairs another."""
+        rng = self.rng
+        faults = rng.sample(FAULTS, rng.randint(1, 4))
+        self.behaviours += [*workers.HARMLESS, *rng.sample(workers.HARMFUL, rng.randint(0, 2))]
+        for job in actions.JOBS:
+            self.act(actions.edit, job)
+        self.run_until(self._actions_done)
+        for _ in range(STEPS):
+            job = rng.choice(actions.JOBS)
+            for action in rng.choices(actions.ACTIONS, k=rng.randint(1, 4)):
+                self.act(action, job if rng.random() < 0.8 else rng.choice(actions.JOBS))
+            if rng.random() < 0.5:
+                self.run_for(rng.choice((0, 0, 0.01, 0.1)) * rng.random())
+                self.inject(rng.choice(faults))
+            # Some steps meet the jobs that fire on the next second.
+            to_second = max(0, 1 - self.world.now % 1 - rng.random() * 0.02)
+            self.run_for(rng.choice((rng.random() * 0.05, rng.random(), to_second)))
+
+    def recover(self):
+        self.faulty = False
+        if not self.run_until(lambda: self.world.now >= self._calm_time and self._actions_done()):
+            self.fail("a request was never answered")
+        self.note("healed")
+        self.check("healed")
+        deadline = self.world.now + RECOVER_WITHIN
+        while awaited := [each for check in self._checks for each in check.awaited()]:
+            if self.world.now > deadline:
+                self.fail(f"{RECOVER_WITHIN:g} s after the last fault, {'; '.join(awaited)}")
+            self.run_for(0.1)
+        self.run_for(0)
+
+    def close(self):
+        """Unwinds all tasks, so that none is left to the garbage collector."""
+        self._closed, self._checks = True, []
+        for _ in range(100):
+            if not sum(loop.cancel_tasks() for loop in self.loops):
+                return
+            self.world.run_for(0.05)
+        raise AssertionError(f"seed {self.seed}: tasks do not end when cancelled")
+
+    def _actions_done(self):
+        while self._actions and self._actions[-1].done():
+            self._actions.pop()
+        return not self._actions
+
+    def _tick(self):
+        self.check("tick")
+        self.world.after(TICK, self._tick)
+
+
+@contextlib.contextmanager
+def _logging_to(sim):
+    """An error in the log is a violation: loops log their bugs and carry on."""
+
+    class Handler(logging.Handler):
+        def emit(self, record):
+            if sim.verbose:
+                print(f"{sim.world.now:8.3f}     {record.name}: {record.getMessage()}")
+            if record.levelno >= logging.ERROR:
+                sim.fail(f"logged: {record.getMessage()}", record.exc_info and record.exc_info[1])
+
+    handler = Handler()
+    with contextlib.ExitStack() as stack:
+        for logger in map(logging.getLogger, ("tocsin", "tocsin_node")):
+            stack.callback(logger.setLevel, logger.level)
+            stack.callback(logger.removeHandler, handler)
+            logger.setLevel(logging.INFO if sim.verbose else logging.ERROR)
+            logger.addHandler(handler)
+        yield

@@ -1,0 +1,33 @@
+"""A seed determines the whole history."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+TRACES = """
+import sys
+from tests.scheduler_sim.simulation import play
+traces = {seed: play(int(seed), checks=()).trace for seed in sys.argv[1:]}
+for seed in sorted(traces):
+    print(*traces[seed], sep="\\n")
+"""
+
+
+def _traces(seeds, hash_seed):
+    return subprocess.run(
+        [sys.executable, "-c", TRACES, *map(str, seeds)],
+        cwd=Path(__file__).parents[2],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=300,
+    ).stdout.splitlines()
+
+
+def test_a_seed_replays_exactly_in_another_process_and_after_other_seeds():
+    seeds = range(10)
+    first = _traces(seeds, "1")
+    assert any(" starts " in line for line in first)
+    assert _traces(reversed(seeds), "2") == first
