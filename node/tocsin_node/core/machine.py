@@ -89,6 +89,7 @@ from tocsin_node.core.rules import (
 )
 from tocsin_node.core.rules import backfill as backfills
 from tocsin_node.core.rules import fence as fences
+from tocsin_node.core.store.results import begin_results
 from tocsin_node.core.store.state import State
 
 _KEEPS_RULES = SetZones.schema  # since which the release is changed by BeginTzdata alone
@@ -139,6 +140,8 @@ def refusal(state: State, command: Command) -> Rejected | None:
 
 
 def _use_schema(state: State, command: UseSchema) -> Result:
+    if state.schema < 6 <= command.level:
+        begin_results(state)
     state.schema = max(state.schema, command.level)
     return Applied()
 

@@ -45,6 +45,7 @@ from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
 from tocsin_node.core.store.ledger import SHARED, Ledger
+from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.run_index import added
 from tocsin_node.core.store.runs import ENTER
 from tocsin_node.core.store.state import State
@@ -709,6 +710,24 @@ _TABLES = (
         ByteLimits,
         lambda state: [] if state.byte_limits == ByteLimits() else [state.byte_limits],
         _load_byte_limits,
+    ),
+    _Table(
+        "results",
+        Results,
+        lambda state: state.retention.results.values(),
+        lambda state, results: state.retention.put(results),
+    ),
+    _Table(
+        "results_since",
+        tuple[int, int],
+        lambda state: state.retention.beginning(),
+        lambda state, since: state.retention.begin(since),
+    ),
+    _Table(
+        "evicted",
+        tuple[str, int],
+        lambda state: state.retention.evicted.items(),
+        lambda state, row: state.retention.note_eviction(*row),
     ),
 )
 

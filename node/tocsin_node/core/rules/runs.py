@@ -30,6 +30,7 @@ from tocsin_node.core.command import (
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     AttemptOutcome,
+    Cause,
     Lease,
     Outcome,
     Overlap,
@@ -45,6 +46,7 @@ from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
 from tocsin_node.core.store.jobs import drop_job
+from tocsin_node.core.store.results import rerun_ended
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import (
     LEAVE,
@@ -61,6 +63,7 @@ from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
 _ALLOW = Overlap.ALLOW
+_BACKFILL = Cause.BACKFILL
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
 CHECKPOINT_BYTES_MAX = 16 * 1024
 HISTORY_STEP = 2_000  # runs; the job cleaner proposes further steps
@@ -477,6 +480,8 @@ def _settle_run(state: State, run: Run) -> None:
 
 
 def _after_end(state: State, run: Run, own: RunIndex) -> None:
+    if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
+        rerun_ended(state, run)
     if state.dependants:
         dependants.start(state, run)
     if state.subscriptions:

@@ -44,6 +44,15 @@ class Ledger(msgspec.Struct, gc=False, eq=False):
         """All of them, oldest first."""
         return (*self.older, self._newest()) if self.count else ()
 
+    def range_at(self, time_ms: int) -> Range | None:
+        """The range that contains an instant."""
+        if self.count and self.from_ms <= time_ms <= self.to_ms:
+            return self._newest()
+        at = bisect_left(self.older, time_ms, key=lambda kept: kept.to_ms)
+        if at < len(self.older) and self.older[at].from_ms <= time_ms:
+            return self.older[at]
+        return None
+
     def versions(self) -> list[int]:
         """The version of each range and each span."""
         return [each.version for each in self.ranges] + [each.version for each in self.spans]

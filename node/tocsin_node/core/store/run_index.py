@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import ClassVar
 
 import msgspec
@@ -22,6 +22,7 @@ OrderedSet = dict[str, None]
 Names = dict[str, None] | tuple[str, ...]
 
 FINISHED_SHIFT = 3  # runs that ended within so many log indexes (a power of two) share a dict
+NEAR_BUCKETS = 4_096
 
 
 class RunIndex(msgspec.Struct, gc=False, eq=False):
@@ -100,6 +101,19 @@ class Finished:
     def oldest(self, most: int) -> list[str]:
         """The first ones, some of them but at most so many, in order; of all there are if any."""
         return list(islice(next(iter(self._buckets.values()), ()), most))
+
+    def bucket_from(self, end_index: int) -> tuple[list[str], int] | None:
+        """The first runs that may have ended at or after a log index, and the index after theirs.
+
+        It may include some that ended just before. None if there are no more.
+        """
+        buckets, first = self._buckets, end_index >> FINISHED_SHIFT
+        if not buckets or next(reversed(buckets)) < first:
+            return None
+        # The next bucket is nearly always close. Long gaps lie among the oldest ones.
+        near = range(first, first + NEAR_BUCKETS)
+        key = next(chain(filter(buckets.__contains__, near), filter(first.__le__, buckets)))
+        return list(buckets[key]), (key + 1) << FINISHED_SHIFT
 
     def pieces(self) -> Iterator[list[str]]:
         """All of them, in order."""

@@ -12,10 +12,12 @@ from tocsin_node.core.model import (
 from tocsin_node.core.store.counters import key_name, key_scope
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
+from tocsin_node.core.store.results import run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.state import State
 
 _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
+_SUCCEEDED = RunState.SUCCEEDED
 
 
 def put_run(state: State, run: Run) -> None:
@@ -70,6 +72,12 @@ def drop_run(state: State, name: str) -> None:
     state.changed_runs[name] = None
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
+    if state.schema >= 6:
+        retention, stage, namespace = state.retention, run.stage, own.namespace.scope[1]
+        if stage.end_index > retention.evicted.get(namespace, 0):
+            retention.note_eviction(namespace, stage.end_index)
+        if stage.state is not _SUCCEEDED or (run.origin.nominal_time_ms or 0) <= retention.since_ms:
+            run_evicted(state, run)
 
 
 def release_version(state: State, run: Run) -> None:

@@ -46,6 +46,7 @@ from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.requests import Requests
+from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
@@ -146,6 +147,7 @@ class State:
         "queue_leases",
         "requests",
         "restored",
+        "retention",
         "run_drops_left",
         "run_indexes",
         "runs",
@@ -184,6 +186,7 @@ class State:
         # By job name and version: past ones that something refers to. A present one is the job's.
         self.versions = PastVersions()
         self.requests = Requests(on_names)
+        self.retention = Retention()
         self.fences = Fences()
         self.access = Access()
         self.gates: dict[Scope, ScopeLimits] = {}

@@ -1,0 +1,149 @@
+"""The result of each occurrence, which outlives the record of its run.
+
+Only what cannot be inferred is stored. An occurrence that the ledger shows as run, whose run is
+gone, and which has no stored result, succeeded, provided that it lies after the job's result floor.
+So a success writes nothing. The floor rises when a stored result is dropped.
+
+An ordinary run is recorded when it is evicted. A backfill or a retry by hand is recorded when it
+ends, so that the last run to end decides, in whatever order the runs are evicted.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from tocsin_node.core.model import (
+    FINAL_STATES,
+    SECOND_MS,
+    Cause,
+    Job,
+    Outcome,
+    Run,
+    RunState,
+    utc_name,
+)
+from tocsin_node.core.store.retention import Results
+from tocsin_node.core.store.state import State
+
+
+class ResultReader:
+    """Looks up the results of one job. It does not see a `backfill --again` that begins later."""
+
+    def __init__(self, state: State, job: Job) -> None:
+        self._state, self._job = state, job
+        unfinished = (*state.pending.get(job.name, ()), *state.active.get(job.name, ()))
+        runs = (state.runs[name] for name in unfinished if "~" in name)
+        self._again = {run.nominal_time_ms: run.state for run in runs if _is_again(run)}
+
+    def at(self, time_ms: int) -> RunState | None:
+        """The state of the run that decides a nominal time, which must be one of the job's.
+
+        A coalesced time follows its covering run. While a time is being run again, the state is
+        not a final one. None if the time never ran, or its result is no longer known.
+        """
+        job = self._state.jobs.get(self._job.name)
+        if job is None or job.deleted or job.uid != self._job.uid:
+            return None
+        found = self._state.ledger[job.name].range_at(time_ms)
+        outcome = None if found is None else found.outcome
+        result = self._own(time_ms, ran=outcome is Outcome.RUN)
+        if result is None and found is not None and outcome is Outcome.COALESCED:
+            return self._own(_nominal_ms(found.run), ran=True)
+        return result
+
+    def _own(self, time_ms: int, *, ran: bool) -> RunState | None:
+        state, name = self._state, self._job.name
+        run = state.runs.get(f"{name}/{utc_name(time_ms)}")
+        if run is not None and run.state not in FINAL_STATES:
+            return run.state
+        result = self._again.get(time_ms) or _stored(state, name, time_ms)
+        if result is not None or not ran:
+            return result
+        if run is not None:
+            return run.state
+        is_known = state.schema >= 6 and time_ms > _floor_ms(state, self._job)
+        return RunState.SUCCEEDED if is_known else None
+
+
+def _floor_ms(state: State, job: Job) -> int:
+    """The result of every run with a nominal time after this one is known."""
+    retention = state.retention
+    floor = retention.since_ms if job.uid <= retention.since_index else -1
+    stored = retention.results.get(job.name)
+    return floor if stored is None or stored.floor_ms is None else max(floor, stored.floor_ms)
+
+
+def begin_results(state: State) -> None:
+    """Call when schema 6 begins: runs that were evicted before may have failed."""
+    if state.jobs:
+        state.retention.begin((state.index, state.time_ms))
+
+
+def rerun_ended(state: State, run: Run) -> None:
+    """Records the end of a backfill's run, or of one that was retried by hand."""
+    time_ms = run.nominal_time_ms
+    if state.schema < 6 or time_ms is None:
+        return
+    if _is_again(run):
+        # One that was cancelled before it could start has changed nothing.
+        if run.last_token and state.ledger[run.job].range_at(time_ms) is not None:
+            _store(state, run.job, time_ms, run.state)
+    elif not _was_skipped(state, run.job, time_ms):
+        _store(state, run.job, time_ms, run.state)
+
+
+def run_evicted(state: State, run: Run) -> None:
+    """Records a run that was just removed. Needed for a success only up to `since_ms`."""
+    time_ms = run.nominal_time_ms
+    if state.schema < 6 or time_ms is None or _is_again(run) or state.jobs[run.job].deleted:
+        return
+    result = _stored(state, run.job, time_ms)
+    if result is None and (_was_skipped(state, run.job, time_ms) or _is_old_success(state, run)):
+        return
+    _store(state, run.job, time_ms, result or run.state)
+
+
+def _stored(state: State, name: str, time_ms: int) -> RunState | None:
+    stored = state.retention.results.get(name)
+    return None if stored is None else stored.get(time_ms)
+
+
+def _store(state: State, name: str, time_ms: int, result: RunState) -> None:
+    stored = state.retention.results.get(name) or Results(name)
+    inferred = result is RunState.SUCCEEDED and _reads_as_success(state, name, time_ms)
+    state.retention.put(stored.with_result(time_ms, None if inferred else result))
+
+
+def _reads_as_success(state: State, name: str, time_ms: int) -> bool:
+    found = state.ledger[name].range_at(time_ms)
+    run = state.runs.get(f"{name}/{utc_name(time_ms)}")
+    return (
+        found is not None
+        and found.outcome is Outcome.RUN
+        and time_ms > _floor_ms(state, state.jobs[name])
+        and (run is None or run.state is RunState.SUCCEEDED)
+    )
+
+
+def _is_old_success(state: State, run: Run) -> bool:
+    """Of the successes from before an upgrade, only each job's newest is worth a record."""
+    return (
+        run.state is RunState.SUCCEEDED
+        and bool(state.run_indexes[run.job].runs)
+        and (run.covers_to_ms or 0) < state.ledger[run.job].to_ms
+    )
+
+
+def _was_skipped(state: State, name: str, time_ms: int) -> bool:
+    """True of a run that missed its start deadline: the ledger already has its outcome."""
+    found = state.ledger[name].range_at(time_ms)
+    return found is not None and found.outcome is Outcome.SKIPPED
+
+
+def _is_again(run: Run) -> bool:
+    return run.cause is Cause.BACKFILL and "~" in run.name
+
+
+def _nominal_ms(run: str) -> int:
+    at = datetime.fromisoformat(run.rpartition("/")[2]).astimezone(UTC)
+    return int(at.timestamp()) * SECOND_MS

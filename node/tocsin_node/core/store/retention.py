@@ -1,0 +1,93 @@
+"""What the state remembers of runs that it has evicted. results.py has the rules."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+
+from tocsin_node.core.model import Record, RunState
+
+RESULTS_MAX = 1_000  # per job
+NAMESPACES_MAX = 100_000  # whose evictions are tracked apart
+EVERY_NAMESPACE = ""
+
+_STATES = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)  # the order is stored
+_WIDTH = 8
+
+
+class Results(Record, frozen=True):
+    """The results of one job's occurrences that cannot be inferred, mostly failures.
+
+    Attributes:
+        floor_ms: the nominal time of the newest result that was dropped, if any.
+        packed: per result, oldest first, a big-endian 64-bit integer: nominal time * 4 + state.
+    """
+
+    job: str
+    floor_ms: int | None = None
+    packed: bytes = b""
+
+    @property
+    def count(self) -> int:
+        return len(self.packed) // _WIDTH
+
+    def get(self, time_ms: int) -> RunState | None:
+        at = self._find(time_ms)
+        if at < self.count and (value := self._value(at)) >> 2 == time_ms:
+            return _STATES[value & 3]
+        return None
+
+    def with_result(self, time_ms: int, result: RunState | None) -> Results:
+        """A copy with the result set, or removed for None. Beyond the limit, the oldest goes."""
+        start = self._find(time_ms) * _WIDTH
+        end = start if self.get(time_ms) is None else start + _WIDTH
+        new = b""
+        if result is not None:
+            new = (time_ms << 2 | _STATES.index(result)).to_bytes(_WIDTH, "big", signed=True)
+        packed, floor_ms = self.packed[:start] + new + self.packed[end:], self.floor_ms
+        if len(packed) > RESULTS_MAX * _WIDTH:
+            dropped_ms = int.from_bytes(packed[:_WIDTH], "big", signed=True) >> 2
+            floor_ms = dropped_ms if floor_ms is None else max(floor_ms, dropped_ms)
+            packed = packed[_WIDTH:]
+        return Results(self.job, floor_ms, packed)
+
+    def _find(self, time_ms: int) -> int:
+        return bisect_left(range(self.count), time_ms << 2, key=self._value)
+
+    def _value(self, at: int) -> int:
+        return int.from_bytes(self.packed[at * _WIDTH : (at + 1) * _WIDTH], "big", signed=True)
+
+
+class Retention:
+    """Replicated from schema 6.
+
+    Attributes:
+        results: by job. A job whose occurrences all succeeded has none.
+        since_index, since_ms: when a cluster that already had jobs began to record results.
+        evicted: by namespace, the highest log index at which a run ended that is now gone.
+    """
+
+    __slots__ = ("evicted", "results", "since_index", "since_ms")
+
+    def __init__(self) -> None:
+        self.results: dict[str, Results] = {}
+        self.since_index = 0
+        self.since_ms = -1
+        self.evicted: dict[str, int] = {}
+
+    def begin(self, since: tuple[int, int]) -> None:
+        self.since_index, self.since_ms = since
+
+    def beginning(self) -> list[tuple[int, int]]:
+        """The argument of `begin`, if it was called."""
+        return [(self.since_index, self.since_ms)] if self.since_index else []
+
+    def put(self, results: Results) -> None:
+        if results.packed or results.floor_ms is not None:
+            self.results[results.job] = results
+        else:
+            self.results.pop(results.job, None)
+
+    def note_eviction(self, namespace: str, end_index: int) -> None:
+        if len(self.evicted) >= NAMESPACES_MAX and namespace not in self.evicted:
+            self.evicted = {EVERY_NAMESPACE: max(self.evicted.values())}
+        self.evicted[namespace] = end_index
