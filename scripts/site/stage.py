@@ -20,6 +20,8 @@ PAGE_PATTERNS = ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md")
 
 _LINK = re.compile(r"\]\(([^)#:\s]+)(#[^)]*)?\)")
 _CODE_OR_LINK = re.compile(rf"^ *```.*?^ *```|`[^`\n]*`|{_LINK.pattern}", re.MULTILINE | re.DOTALL)
+_NUMBERED_ITEM = re.compile(r"^\d\. .*(?:\n+   .*)*", re.MULTILINE)
+_TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
 
 
 def stage(root: Path, project: Path) -> None:
@@ -27,7 +29,7 @@ def stage(root: Path, project: Path) -> None:
     folder = project / "pages"
     pages = {path.relative_to(root) for pattern in PAGE_PATTERNS for path in root.glob(pattern)}
     for page in pages:
-        write(folder / page, with_linked_files(root, page, folder))
+        write(folder / page, for_python_markdown(with_linked_files(root, page, folder)))
     shutil.copy(HERE / "site.css", folder)
     settings = (HERE / "zensical.toml").read_text()
     write(project / "zensical.toml", f"{settings}nav = {navigation(root, pages)}\n")
@@ -50,6 +52,16 @@ def with_linked_files(root: Path, page: Path, folder: Path) -> str:
         return f"]({match[1].rstrip('/')}.md{match[2] or ''})"
 
     return _CODE_OR_LINK.sub(linked, (root / page).read_text())
+
+
+def for_python_markdown(text: str) -> str:
+    """Rewrites the two forms that Zensical's parser reads differently from a Git host's."""
+    # The content of a numbered item needs four spaces, not three.
+    text = _NUMBERED_ITEM.sub(lambda item: item[0].replace("\n   ", "\n    "), text)
+    # In a table, a pipe inside code needs no backslash, and would show it.
+    return _TABLE_ROW.sub(
+        lambda row: re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), row[0]), text
+    )
 
 
 def source_page(root: Path, target: Path) -> str:

@@ -47,6 +47,14 @@ def test_a_site_has_navigation_search_and_linked_sources(tmp_path):
     assert "Xylophone" in (site / "search.json").read_text()
 
 
+def test_lists_and_tables_render_as_on_a_git_host(tmp_path):
+    text = "1. a\n\n   ```sh\n   b\n   ```\n\n2. c\n\n| d |\n| --- |\n| `e\\|f` |"
+    assert build(tmp_path, text) is None
+    page = (tmp_path / "build/docs/site/one.html").read_text().partition("<article")[2]
+    assert page.count("<ol") == 1
+    assert "<code>e|f</code>" in page
+
+
 @pytest.mark.parametrize("link", ["three.md", "two.md#absent", "#absent", "absent.yaml"])
 def test_a_broken_link_fails_the_build(tmp_path, link):
     assert link.rpartition("#")[2] in build(tmp_path, f"[a]({link})")
