@@ -41,10 +41,32 @@ from tocsin_node.planning import planner
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "transitions.md"
 DEADLINE_MS = 3_600_000
 
-TITLE = "# Run transitions"
+INTRO = """\
+# Run transitions
+
+A run starts as `PENDING` and ends as `SUCCEEDED`, `FAILED` or `CANCELLED`.
+
+```text
+               granted            succeeds
+  PENDING ───────────────► LEASED ──────────────────────────► SUCCEEDED
+          ◄─────────────── │ ▲  │
+          released before  │ │  │ fails for the last time,
+          it started       │ │  │ or is not retryable
+                           │ │  └───────────────────────────► FAILED
+       fails, or its lease │ │ granted after
+       expires             ▼ │ the backoff
+                        RETRY_WAIT
+```
+
+- Cancelling a `PENDING` or `RETRY_WAIT` run makes it `CANCELLED` at once. A `LEASED` run is
+  cancelled when its attempt ends, unless that attempt succeeds.
+- A `PENDING` run that misses its start deadline becomes `CANCELLED`.
+- A manual retry returns a `FAILED` or `CANCELLED` run to `PENDING`.
+
+The tables are generated from `tests/core/test_table.py`, which checks every cell against the state
+machine."""
 LEGEND = """\
-Generated from `tests/core/test_table.py`, which checks every cell against the state machine. Rows
-are log commands. Columns are the run's state before the command: *no run* means that the run does
+Rows are log commands. Columns are the run's state before the command: *no run* means that the run does
 not exist, and *cancelling* is a LEASED run with a pending cancellation.
 
 - `=`: accepted, run unchanged. `again`: a duplicate report, acknowledged again.
@@ -572,8 +594,24 @@ def further_outcome(m: Machine) -> str:
 
 def page() -> str:
     head, *rows = ROWS
-    lines = ["| " + " | ".join(row) + " |" for row in [head, ["---"] * len(head), *rows]]
-    return f"{TITLE}\n\n{LEGEND}\n\n" + "\n".join(lines) + "\n"
+    varying = [row for row in rows if len(set(row[1:])) > 1]
+    uniform: dict[str, list[str]] = {}
+    for row in rows:
+        if row not in varying:
+            uniform.setdefault(row[1], []).append(row[0])
+    parts = [
+        INTRO,
+        "## Commands that depend on the run's state",
+        LEGEND,
+        markdown(head, varying),
+        "## Commands with one result in every state",
+        markdown(["Result", "Commands"], [[key, "; ".join(uniform[key])] for key in uniform]),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def markdown(head: list[str], rows: list[list[str]]) -> str:
+    return "\n".join("| " + " | ".join(row) + " |" for row in [head, ["---"] * len(head), *rows])
 
 
 # -- tests -----------------------------------------------------------------------------------------
