@@ -24,7 +24,7 @@ class Line:
 
     def push(self, run, *, priority=5, due_ms=0, handler="h", queue="default"):
         spec = JobSpec(handler, queue=queue, priority=priority)
-        self.ready[run] = Ticket(due_ms, next(self.numbers), run, run, run.split("/")[0], spec, b"")
+        self.ready[run] = Ticket(due_ms, next(self.numbers), run, run, run.split("/")[0], spec)
         self.order.push([self.ready[run]])
 
     def withdraw(self, run):

@@ -11,6 +11,7 @@ import pytest
 from tests.clock import test_fitness
 from tests.leader import (
     test_ahead,
+    test_attempts,
     test_dispatcher,
     test_leases,
     test_reserved,
@@ -74,6 +75,15 @@ MUTATIONS = (
         "not unseen or unseen[0][2] != token",
         "True",
         noticed_by=test_leases.test_a_grant_in_several_frames_is_confirmed_by_the_last_of_them,
+    ),
+    Mutation(
+        "an assignment is confirmed while its release is on its way",
+        Leases.received,
+        "instance_id not in grant.watched",
+        "True",
+        noticed_by=lambda: test_attempts.test_an_assignment_that_is_being_released_is_not_confirmed(
+            False
+        ),
     ),
     # -- who may say what of a lease
     Mutation(
@@ -209,11 +219,11 @@ MUTATIONS = (
         noticed_by=test_lease.test_an_assignment_may_start_at_once_but_not_when_its_receipt_is_old,
     ),
     Mutation(
-        "an assignment goes on unconfirmed",
-        LeaseTable.assign,
-        "now + CONFIRM_WITHIN - CONFIRM_MARGIN",
-        "now + duration",
-        noticed_by=test_lease.test_without_confirmation_it_is_lost_before_the_leader_gives_it_away,
+        "an assignment starts unconfirmed",
+        LeaseTable.start,
+        "lease.confirmed",
+        "True",
+        noticed_by=test_lease.test_without_confirmation_it_never_starts,
     ),
     Mutation(
         "a lost lease is revived by what comes late",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -13,7 +15,7 @@ from tests.properties.test_histories import play
 from tests.support.cluster import Cluster
 from tests.support.leader import Node, virtual
 from tests.support.machine import NAME, T0, Machine
-from tocsin import Every, Job, RunState
+from tocsin import Every, Job, RetryPolicy, RunState
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
@@ -376,6 +378,39 @@ def test_no_run_is_granted_before_it_is_due(m: Machine) -> None:
     run = m.fail(FIRST, m.grant(FIRST))
     m.now_ms = run.ready_time_ms - 1
     assert m.refused(c.Grant(FIRST, "w1", "w1")) is Reason.NOT_DUE
+
+
+GIL_WORKER = """
+import ctypes, sys, tocsin
+
+worker = tocsin.Worker(sys.argv[2], credentials=sys.argv[3] or None)
+
+@worker.handler
+def solve(ctx):
+    with open(sys.argv[1], "a") as file:
+        file.write("x")
+    ctypes.PyDLL(None).sleep(3)  # keeps the GIL, so the worker cannot send anything
+    ctx.check()
+
+worker.run()
+"""
+
+
+async def test_a_handler_starts_at_most_max_attempts_times(three: Cluster, tmp_path: Path) -> None:
+    calls = tmp_path / "calls"
+    async with three.client() as client:
+        cluster = three.scratch.config, three.scratch.credentials or ""
+        program = [sys.executable, "-c", GIL_WORKER, calls, *cluster]
+        worker = await asyncio.to_thread(subprocess.Popen, program)
+        try:
+            once, lease = RetryPolicy(max_attempts=1), timedelta(seconds=30)
+            job = Job(name="once", handler="solve", retry_policy=once, lease_duration=lease)
+            await client.create_job(job)
+            run = await (await client.trigger("once")).wait(timeout=60)
+        finally:
+            worker.kill()
+            worker.wait()
+    assert (run.state, calls.read_text()) == (RunState.SUCCEEDED, "x")
 
 
 async def test_a_lease_whose_worker_is_silent_ends_and_the_run_goes_to_another_worker(

@@ -54,6 +54,9 @@ class Stream:
     def assign(self, *items: worker_pb2.Assignments.Item, seq: int = 1) -> None:
         self.send(assignments=worker_pb2.Assignments(seq=seq, items=items))
 
+    def confirm(self, *tokens: int) -> None:
+        self.send(confirmed=worker_pb2.Confirmed(fencing_tokens=tokens))
+
     def acknowledge(
         self,
         lease: worker_pb2.Lease,

@@ -175,9 +175,7 @@ async def test_frames_that_come_at_once_are_taken_in_their_order(kit: Any) -> No
 async def test_what_a_worker_takes_is_said_with_its_reports(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        "tocsin.worker._session.COALESCE", 3_600.0
-    )  # no Credit frame after the first
+    monkeypatch.setattr("tocsin.worker._session.COALESCE", 3_600.0)
     monkeypatch.setattr("tocsin.worker._session.COALESCE_LITTLE", 3_600.0)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
@@ -193,7 +191,8 @@ async def test_what_a_worker_takes_is_said_with_its_reports(
     stream.assign(kit.item("a/b/1", 41))
     reports = await stream.frame("completions")
     assert (reports.credit.slots, reports.credit.seen_assign_seq) == (8, 1)
-    assert len(stream.of_kind("credit")) == 1
+    own_frames = [(credit.slots, credit.seen_assign_seq) for credit in stream.of_kind("credit")]
+    assert own_frames == [(8, 0), (7, 1)]  # the second one acknowledges the assignment
 
 
 async def test_an_older_leader_is_sent_an_item_for_each_report_again(kit: Any) -> None:

@@ -7,7 +7,6 @@ import random
 import pytest
 
 from tocsin.worker._lease import (
-    CONFIRM_MARGIN,
     CONFIRM_WITHIN,
     MARGIN_MAX,
     START_WITHIN,
@@ -17,7 +16,6 @@ from tocsin.worker._lease import (
 )
 
 KEY = ("default/report/20261129T070000Z", 41)
-PROBATION = CONFIRM_WITHIN - CONFIRM_MARGIN
 
 
 def _table(now: float = 100.0, *, duration: float = 30.0, timeout: float = 3600.0) -> LeaseTable:
@@ -31,6 +29,9 @@ def _ends(table: LeaseTable, now: float) -> list[tuple[Key, End]]:
 
 
 def _starts(table: LeaseTable, now: float) -> bool:
+    """Whether the lease, confirmed as it arrived, may start."""
+    table.proven(100.0)
+    assert table.confirm(table.held(), 100.0)
     (may_start,) = table.start(table.held(), now)
     return may_start
 
@@ -43,17 +44,17 @@ def test_an_assignment_may_start_at_once_but_not_when_its_receipt_is_old() -> No
 
 def test_an_assignment_that_is_over_before_its_turn_is_not_started() -> None:
     table = _table(100.0)
+    table.kept(KEY, 30.0, 100.0)
     leases = table.held()
     table.drop(KEY)
     assert table.start(leases, 100.0) == [False]
 
 
-def test_without_confirmation_it_is_lost_before_the_leader_gives_it_away() -> None:
+def test_without_confirmation_it_never_starts() -> None:
     table = _table(100.0)
-    assert _starts(table, 100.0)
-    assert table.next_stop() == pytest.approx(100.0 + PROBATION)
-    assert _ends(table, 100.0 + PROBATION - 0.001) == []
-    assert _ends(table, 100.0 + PROBATION) == [(KEY, End.LEASE_LOST)]
+    assert table.start(table.held(), 100.0) == [False]
+    assert _ends(table, 130.0 - 0.001) == []
+    assert _ends(table, 130.0) == [(KEY, End.LEASE_LOST)]
     assert _ends(table, 200.0) == []  # told once
     assert KEY not in table
 
@@ -62,7 +63,23 @@ def test_a_heartbeat_that_does_not_name_it_confirms_nothing() -> None:
     table = _table(100.0)
     table.sent(1, [], 100.1)
     table.acknowledged(1)
-    assert _ends(table, 100.0 + PROBATION) == [(KEY, End.LEASE_LOST)]
+    assert table.start(table.held(), 100.2) == [False]
+
+
+def test_a_confirmation_counts_from_the_last_proof_of_leadership() -> None:
+    table = _table(100.0)
+    table.sent(1, [], 99.5)
+    table.acknowledged(1)
+    assert table.confirm(table.held(), 100.0)
+    assert table.next_stop() == pytest.approx(99.5 + 30.0 - MARGIN_MAX)
+
+
+def test_a_proof_from_an_older_stream_confirms_nothing() -> None:
+    table = _table(100.0)
+    table.proven(100.0)
+    table.new_stream()
+    assert not table.confirm(table.held(), 100.0)
+    assert table.start(table.held(), 100.0) == [False]
 
 
 def test_the_deadline_counts_from_the_sending_of_the_acknowledged_heartbeat() -> None:
@@ -80,7 +97,7 @@ def test_the_margin_is_a_tenth_of_a_short_lease() -> None:
     assert table.next_stop() == pytest.approx(102.7)
 
 
-def test_a_lease_shorter_than_the_probation_ends_by_its_own_length_once_confirmed() -> None:
+def test_a_lease_shorter_than_the_time_to_confirm_ends_by_its_own_length_once_confirmed() -> None:
     table = _table(100.0, duration=1.0)
     table.sent(1, [KEY], 100.0)
     table.acknowledged(1)
@@ -156,7 +173,7 @@ def test_a_finished_attempt_is_held_without_a_timeout_until_it_is_dropped() -> N
 
 
 def test_what_has_ended_is_held_until_the_leader_says_otherwise() -> None:
-    table = _table(100.0)  # no heartbeat has named it
+    table = _table(100.0)
     assert _starts(table, 100.0)
     (lease,) = table.held()
     lease.finished = True
@@ -201,5 +218,7 @@ def test_whatever_happens_no_lease_outlives_what_the_leader_confirmed() -> None:
                 waiting.clear()
             table.expired(now)
             if KEY in table:
-                limit = 100.0 + PROBATION if confirmed is None else confirmed + duration * 0.97
+                assert table.held()[0].confirmed == (confirmed is not None)
+                waits_until = 100.0 + max(duration, CONFIRM_WITHIN)  # and cannot start
+                limit = waits_until if confirmed is None else confirmed + duration * 0.97
                 assert now < limit, f"seed {seed}: held at {now}, confirmed {confirmed}"

@@ -221,7 +221,7 @@ async def test_a_worker_asks_for_no_more_than_it_could_name_to_the_next_leader(
     await stream.credit(2, 2)
 
 
-async def test_an_assignment_that_is_never_confirmed_is_stopped_in_time(kit: Any) -> None:
+async def test_an_assignment_that_is_never_renewed_is_stopped_in_time(kit: Any) -> None:
     node = await kit.node()
     worker = Worker([node.address])
     stopped: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -238,7 +238,8 @@ async def test_an_assignment_that_is_never_confirmed_is_stopped_in_time(kit: Any
     stream = await node.accept()
     stream.acknowledges = False
     stream.welcome()
-    stream.assign(kit.item(RUN, 9))
+    stream.assign(kit.item(RUN, 9, lease_seconds=3))
+    stream.confirm(9)
     assert isinstance(await asyncio.wait_for(stopped, kit.PATIENCE), tocsin.LeaseLost)
     # The attempt's end is told to whoever leads by now; it is not for this worker to judge.
     report = await stream.report(RUN, 9)
@@ -262,7 +263,8 @@ async def test_what_was_given_up_without_a_leader_is_named_to_the_next_one(kit: 
     first = await node.accept()
     first.acknowledges = False
     first.welcome()
-    first.assign(kit.item(RUN, 9))
+    first.assign(kit.item(RUN, 9, lease_seconds=3))
+    first.confirm(9)
     await kit.until(lambda: seen and isinstance(seen[0].stopped, tocsin.LeaseLost))
     first.end()
     for number in range(2):  # while it still runs, and when its end is not acknowledged
@@ -394,6 +396,7 @@ async def test_a_lease_that_the_leader_ended_stops_the_handler_and_is_not_report
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
+    stream.confirm(9)
     lost = worker_pb2.Lease(run=RUN, attempt=1, fencing_token=9)
     await stream.credit(1, 1)
     stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[lost]))
@@ -651,6 +654,8 @@ async def test_draining_takes_nothing_more_and_waits_for_handlers_and_acknowledg
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
+    stream.confirm(9)
+    await kit.until(worker._session.running)
     await stream.credit(1, 1)
     stop.set()
     await stream.frame("drain")
@@ -680,6 +685,7 @@ async def test_aborting_stops_what_runs_and_says_so(kit: Any) -> None:
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
+    await kit.until(worker._session.running)
     await stream.credit(7, 1)
     worker.abort()
     report = await stream.report(RUN, 9)
@@ -1008,12 +1014,12 @@ async def test_little_room_is_told_later_than_much(
     stream = await node.accept()
     stream.welcome()
     await stream.until(lambda: stream.of_kind("credit"))
-    for number in (1, 2):  # the leader knows of seven free slots of eight, then of six
-        stream.assign(kit.item(f"a/b/{number}", 40 + number), seq=number)
-        await stream.report(f"a/b/{number}", 40 + number)
-    await stream.until(lambda: len(stream.of_kind("credit")) > 1)
+    stream.assign(kit.item("a/b/1", 41))  # the leader knows of seven free slots of eight
+    await stream.report("a/b/1", 41)
+    stream.assign(kit.item("a/b/2", 42), kit.item("a/b/3", 42), seq=2)  # then of six
+    await stream.until(lambda: len(stream.of_kind("credit")) > 3)
     told = [(credit.slots, credit.seen_assign_seq) for credit in stream.of_kind("credit")]
-    assert told == [(8, 0), (8, 2)]
+    assert told == [(8, 0), (7, 1), (6, 2), (8, 2)]
 
 
 @pytest.mark.parametrize(

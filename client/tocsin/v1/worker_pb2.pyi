@@ -6,8 +6,11 @@ The worker session: one stream per worker process, on which the leader assigns r
 Rules of the session. The server's first frame is Welcome or Redirect, at once. Each side sends at
 least one frame a second; after three silent seconds the other side may be taken for dead. Leases
 travel as durations: a worker counts its own deadline from the moment it sent the heartbeat that was
-acknowledged, on its own clock. An assignment must be acknowledged by a heartbeat that names it, and
-that heartbeat be acknowledged, within 2 s of the grant, or the run is given to somebody else.
+acknowledged, on its own clock.
+
+A worker acknowledges an assignment within 2 s, with a credit or a heartbeat that names it. Otherwise
+the run is released without using an attempt. So a worker must not start a handler until the lease is
+confirmed: by the acknowledgement of such a heartbeat, by Welcome.kept, or by Confirmed.
 """
 
 from collections import abc as _abc
@@ -121,6 +124,7 @@ class SessionResponse(_message.Message):
     DRAIN_FIELD_NUMBER: _builtins.int
     CHECKPOINT_ACKS_FIELD_NUMBER: _builtins.int
     SEVERAL_FIELD_NUMBER: _builtins.int
+    CONFIRMED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """The first frame of a leader."""
@@ -157,6 +161,10 @@ class SessionResponse(_message.Message):
     def several(self) -> Global___Several:
         """Several of these at once, only for workers whose Hello says `reads_groups`."""
 
+    @_builtins.property
+    def confirmed(self) -> Global___Confirmed:
+        """Assignments may start. Only for workers whose Hello sets `reads_confirmations`."""
+
     def __init__(
         self,
         *,
@@ -169,12 +177,13 @@ class SessionResponse(_message.Message):
         drain: Global___Drain | None = ...,
         checkpoint_acks: Global___CheckpointAcks | None = ...,
         several: Global___Several | None = ...,
+        confirmed: Global___Confirmed | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several"]  # noqa: Y015
+    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several", "confirmed"]  # noqa: Y015
     _WhichOneofArgType_msg: _TypeAlias = _typing.Literal["msg", b"msg"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_msg) -> _WhichOneofReturnType_msg | None: ...
 
@@ -271,6 +280,8 @@ class Hello(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     READS_GROUPS_FIELD_NUMBER: _builtins.int
     READS_COLUMNS_FIELD_NUMBER: _builtins.int
+    READS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
+    FORGOTTEN_TOKEN_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """For people; 1..128 characters, e.g. host and process id. Required."""
     instance_id: _builtins.str
@@ -289,6 +300,12 @@ class Hello(_message.Message):
     """
     reads_columns: _builtins.bool
     """It also reads the optional columns of `Assignments.Group`. Needs `reads_groups`."""
+    reads_confirmations: _builtins.bool
+    """The worker reads `Confirmed`."""
+    forgotten_token: _builtins.int
+    """The highest token of an attempt that this process started, lost, and may have left out of `held`.
+    A lease that `held` omits is released without using an attempt only if its token is higher.
+    """
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Queues to take runs from; default `default`."""
@@ -319,10 +336,12 @@ class Hello(_message.Message):
         incarnation: _builtins.str = ...,
         reads_groups: _builtins.bool = ...,
         reads_columns: _builtins.bool = ...,
+        reads_confirmations: _builtins.bool = ...,
+        forgotten_token: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -342,6 +361,7 @@ class Welcome(_message.Message):
     MAX_BATCH_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     READS_GROUPS_FIELD_NUMBER: _builtins.int
+    SENDS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """Who leads."""
     term: _builtins.int
@@ -354,6 +374,8 @@ class Welcome(_message.Message):
     """
     reads_groups: _builtins.bool
     """The node reads `Completions.successes`; one that does not say so loses what is in there."""
+    sends_confirmations: _builtins.bool
+    """The node answers credits with `Confirmed`. Set only if Hello sets `reads_confirmations`."""
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """How often to send Heartbeat at the latest."""
@@ -377,10 +399,11 @@ class Welcome(_message.Message):
         max_batch: _builtins.int = ...,
         incarnation: _builtins.str = ...,
         reads_groups: _builtins.bool = ...,
+        sends_confirmations: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "sends_confirmations", b"sends_confirmations", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -697,6 +720,34 @@ class Assignments(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Assignments: _TypeAlias = Assignments  # noqa: Y015
+
+@_typing.final
+class Confirmed(_message.Message):
+    """Answers a credit that acknowledges assignments, without waiting for other nodes. It is a shortcut and
+    may be omitted, so a worker still names its new leases in a heartbeat.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FENCING_TOKENS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def fencing_tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The assignments with these tokens count as attempts and may start. Their leases count from when the
+        newest acknowledged Heartbeat of this session was sent, or its Hello if there is none.
+        """
+
+    def __init__(
+        self,
+        *,
+        fencing_tokens: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_tokens", b"fencing_tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Confirmed: _TypeAlias = Confirmed  # noqa: Y015
 
 @_typing.final
 class Heartbeat(_message.Message):

@@ -6,8 +6,11 @@ The worker session: one stream per worker process, on which the leader assigns r
 Rules of the session. The server's first frame is Welcome or Redirect, at once. Each side sends at
 least one frame a second; after three silent seconds the other side may be taken for dead. Leases
 travel as durations: a worker counts its own deadline from the moment it sent the heartbeat that was
-acknowledged, on its own clock. An assignment must be acknowledged by a heartbeat that names it, and
-that heartbeat be acknowledged, within 2 s of the grant, or the run is given to somebody else.
+acknowledged, on its own clock.
+
+A worker acknowledges an assignment within 2 s, with a credit or a heartbeat that names it. Otherwise
+the run is released without using an attempt. So a worker must not start a handler until the lease is
+confirmed: by the acknowledgement of such a heartbeat, by Welcome.kept, or by Confirmed.
 """
 
 from collections import abc as _abc

@@ -233,10 +233,7 @@ class Attempt(Control):
     def lease_limit(self) -> tuple[float, float]:
         if self._clock is not boottime:  # other processes cannot read the test kit's clock
             return super().lease_limit()
-        lease = self._lease
-        # Read before the deadline, which the session's thread sets before it confirms a lease.
-        lead = lease.duration * STOP_LEAD_SHARE if lease.confirmed else 0.0
-        return lease.deadline, lead
+        return self._lease.deadline, self._lease.duration * STOP_LEAD_SHARE
 
     def record(self, details: AttemptDetails) -> None:
         self._details = details

@@ -4,10 +4,8 @@ The worker asks with the time of CLOCK_BOOTTIME (seconds), which runs on while a
 or a machine sleeps. The table errs to the safe side: a lease counts from when the acknowledged
 heartbeat was *sent*, less a margin, so this process stops before the leader gives the run away.
 
-    held ──confirm_by passes──▶ lost         a new lease is on probation until an acknowledged
-     │                                       heartbeat has named it
-     └─acknowledged─▶ confirmed ──deadline passes──▶ lost
-                        └─acknowledged─▶ a later deadline
+A new lease is unconfirmed: the leader may still release it without counting the attempt, so its
+handler must not start. Once confirmed, it has a deadline that each acknowledged heartbeat extends.
 
 The table renews, loses and forgets; it never starts, stops or reports anything itself.
 """
@@ -20,9 +18,9 @@ from collections.abc import Iterable, KeysView, Sequence
 from dataclasses import dataclass
 from itertools import compress
 
-CONFIRM_WITHIN = 2.0  # seconds from the grant, after which the leader gives an assignment back
-CONFIRM_MARGIN = 0.2  # seconds of them for the way here and for stopping
-START_WITHIN = 1.0  # seconds from receipt; an older assignment is never started
+CONFIRM_WITHIN = 2.0  # seconds that the leader waits for an assignment to be acknowledged
+START_WITHIN = 1.0  # seconds from its confirmation; an older assignment is never started
+PROOF_AGE_MAX = 1 / 3  # of a lease: the most that it may lose by counting from an earlier heartbeat
 MARGIN_MAX = 1.0  # seconds; a tenth of the lease if that is less
 _HEARTBEATS_KEPT = 256  # unacknowledged ones that are remembered; an ack that old renews nothing
 
@@ -45,8 +43,8 @@ class Lease:
 
     Attributes:
         duration: seconds that an acknowledged heartbeat renews it for.
-        received: when the assignment arrived.
-        deadline: from then on the lease must be taken for lost; probation, at first.
+        received: when the assignment arrived; after that, when its confirmation did.
+        deadline: from then on the lease counts as lost, or is released if it has not started.
         timeout: attempt timeout in seconds; counts from `started`.
         begun: when its handler was called, or would have been; set on the handler's thread.
         finished: the handler has ended, and its end is not acknowledged yet.
@@ -94,6 +92,7 @@ class LeaseTable:
         self._newest: dict[str, Lease] = {}  # by run
         self.next_look = float("inf")  # no attempt must stop before it
         self._sent: dict[int, tuple[float, Sequence[Key]]] = {}  # by heartbeat, oldest first
+        self._proven = float("-inf")  # the session's node was still the leader at this time
 
     def __contains__(self, key: Key) -> bool:
         return key in self._leases
@@ -115,8 +114,8 @@ class LeaseTable:
     def assign(
         self, keys: Iterable[Key], attempt: int, *, duration: float, timeout: float, now: float
     ) -> list[Lease]:
-        """Takes assignments that have just arrived; they are on probation until confirmed."""
-        deadline = now + CONFIRM_WITHIN - CONFIRM_MARGIN
+        """Takes assignments that have just arrived; they cannot start until confirmed."""
+        deadline = now + max(duration, CONFIRM_WITHIN)
         leases = [Lease(key, attempt, duration, timeout, now, deadline) for key in keys]
         for lease in leases:
             key = lease.key
@@ -138,7 +137,10 @@ class LeaseTable:
     def start(self, leases: Sequence[Lease], now: float) -> list[bool]:
         """Which of the attempts may start now; their attempt timeouts begin."""
         may = [
-            not lease.dropped and now < lease.deadline and now - lease.received <= START_WITHIN
+            lease.confirmed
+            and not lease.dropped
+            and now < lease.deadline
+            and now - lease.received <= START_WITHIN
             for lease in leases
         ]
         for lease in compress(leases, may):
@@ -168,8 +170,34 @@ class LeaseTable:
         if found is None:
             return
         sent, keys = found
+        self.proven(sent)
         for key in keys:
             self._renew(key, sent)
+
+    def proven(self, sent: float) -> None:
+        """A majority confirmed the leader after this time, when a heartbeat or Hello was sent."""
+        self._proven = max(self._proven, sent)
+
+    def confirm(self, leases: Iterable[Lease], now: float) -> bool:
+        """The leader confirmed leases without proving that it still leads.
+
+        A successor would be elected after the last proof and give each lease its full duration, so
+        they count from that proof.
+
+        Returns:
+            False if the proof is too old for some of them, which then need a heartbeat.
+        """
+        duration, deadline, recent, complete = None, 0.0, False, True
+        for lease in leases:
+            if lease.duration != duration:
+                duration = lease.duration
+                deadline = _deadline(self._proven, duration)
+                recent = now - self._proven <= duration * PROOF_AGE_MAX
+                complete &= recent
+                self._look_by(deadline)
+            if recent and not lease.confirmed:
+                lease.deadline, lease.confirmed = deadline, True
+        return complete
 
     def kept(self, key: Key, duration: float, hello_sent: float) -> None:
         """A new leader counts this lease from when Hello was sent."""
@@ -181,6 +209,7 @@ class LeaseTable:
     def new_stream(self) -> None:
         """Heartbeats of an older stream are no longer answered."""
         self._sent.clear()
+        self._proven = float("-inf")
 
     def expired(self, now: float) -> list[tuple[Lease, End]]:
         """The leases whose attempts must stop; each lost one is forgotten, so reported once.
@@ -220,10 +249,13 @@ class LeaseTable:
         lease = self._leases.get(key)
         if lease is None:
             return
-        margin = min(MARGIN_MAX, lease.duration * 0.1)
-        deadline = sent + lease.duration - margin
-        # On probation, the first confirmation replaces the deadline, whichever is later.
+        deadline = _deadline(sent, lease.duration)
+        # The first confirmation replaces the deadline, even with an earlier one.
         if not lease.confirmed or deadline > lease.deadline:
             lease.deadline = deadline
             self._look_by(deadline)
         lease.confirmed = True
+
+
+def _deadline(renewed: float, duration: float) -> float:
+    return renewed + duration - min(MARGIN_MAX, duration * 0.1)

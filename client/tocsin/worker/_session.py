@@ -41,9 +41,9 @@ REPORT_EVERY = 0.01  # seconds between two frames of reports, unless they fill o
 REPORT_BEHIND = 0.1  # the same while one before is not answered: each costs the node its share
 COALESCE = 0.02  # seconds between two credit frames
 COALESCE_LITTLE = 0.1  # the same while the leader knows of most of the room here
-CONFIRM_AFTER = 0.25  # seconds from an assignment to the heartbeat that has it confirmed
+NAME_AFTER = 0.25  # seconds until a heartbeat names a new lease, in case no Confirmed frame comes
 ENDED_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it has ended
-STALL = 1.0  # seconds in which nothing here ran: what is read after it may be old
+STALL = 1.0  # seconds in which nothing here ran, after which leases are renewed at once
 ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
 REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the message limit
@@ -102,7 +102,8 @@ class Session:
         self._start = start
         self._clock = clock
         self._running: dict[Key, Attempt] = {}
-        self._waiting: deque[Assigned] = deque()
+        self._unconfirmed: list[Assigned] = []
+        self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
         self._unbegun: deque[Lease] = deque()  # running, as far as is known here
         self._pace = Pace(identity.slots)
         self._unacknowledged: dict[Key, Ended] = {}
@@ -110,6 +111,7 @@ class Session:
         self._unsent: deque[Ended] = deque()
         self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # running, but over: the leader said so
+        self._forgotten_token = 0  # the highest of any started attempt that was ever lost
         self._incarnation = ""  # of the cluster that all of this is about
         self._void: set[Key] = set()  # running, and of an earlier incarnation: nobody is told
         self._drain_reason: str | None = None
@@ -120,9 +122,6 @@ class Session:
         self._wake = asyncio.Event()
         self._awake = clock()  # when something here last ran
         self._awake_monotonic = time.monotonic()
-        self._fresh_from: int | None = (
-            None  # after a stall: the first heartbeat that tells what counts
-        )
         self._begin_stream()
 
     # From any thread
@@ -133,7 +132,8 @@ class Session:
 
     def pending(self) -> bool:
         """Whether something is on its way that no handler is needed for, on the session's loop."""
-        return bool(self._unacknowledged or self._waiting or self._checkpoints.pending)
+        unstarted = self._unconfirmed or self._waiting
+        return bool(self._unacknowledged or unstarted or self._checkpoints.pending)
 
     def drain(self, reason: str) -> None:
         """Takes nothing more; `run` returns when all has ended and been acknowledged.
@@ -293,8 +293,7 @@ class Session:
         self._assign_seq = 0
         self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
         self._credit_sent = float("-inf")
-        self._assigned = 0  # since then
-        self._assigned_time = float("-inf")  # of the first of them
+        self._name_after = 0.0  # a leader that sends no Confirmed frames needs a heartbeat at once
         self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
         self._drain_sent = False
 
@@ -311,6 +310,8 @@ class Session:
             incarnation=self._incarnation,
             reads_groups=True,
             reads_columns=True,
+            reads_confirmations=True,
+            forgotten_token=self._forgotten_token,
         )
 
     def _to_be_kept(self) -> list[worker_pb2.Lease]:
@@ -335,6 +336,8 @@ class Session:
         self._heartbeat_every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
         self._batch_max = welcome.max_batch or BATCH_DEFAULT
         self._groups = welcome.reads_groups
+        self._name_after = NAME_AFTER if welcome.sends_confirmations else 0.0
+        self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
             self._start_anew()
         self._incarnation = welcome.incarnation
@@ -344,8 +347,7 @@ class Session:
         for lease in hello.held:
             if _key(lease) not in kept:
                 self._lose(_key(lease))
-        self._fresh_from = None  # what is held was sorted just now
-        self._start_waiting()
+        self._start_confirmed()
 
     def _start_anew(self) -> None:
         """The cluster was restored from a backup, or is another one: what is held here is void.
@@ -361,9 +363,11 @@ class Session:
         self.table.drop(*self._unacknowledged)
         self._unacknowledged.clear()
         self._unsent.clear()
-        self.table.drop(*(lease.key for lease, *_ in self._waiting))
+        self.table.drop(*(lease.key for lease, *_ in (*self._unconfirmed, *self._waiting)))
+        self._unconfirmed.clear()
         self._waiting.clear()
         self._void.update(self._running)
+        self._forgotten_token = 0  # a new cluster's tokens may be lower
         for key in list(self._running):
             self._lose(key)
 
@@ -384,6 +388,8 @@ class Session:
         kind = frame.WhichOneof("msg")
         if kind == "assignments":
             self._take_assignments(frame.assignments)
+        elif kind == "confirmed":
+            self._take_confirmed(frame.confirmed)
         elif kind == "heartbeat_ack":
             self._take_heartbeat_ack(frame.heartbeat_ack)
         elif kind == "completion_acks":
@@ -411,8 +417,14 @@ class Session:
             self._hold(Terms(group.common, group), runs, payloads, now)
         if self._drain_reason is not None:
             self._release_waiting()
-        self._start_waiting()
         self._wake_if_due()
+
+    def _take_confirmed(self, frame: worker_pb2.Confirmed) -> None:
+        tokens = set(frame.fencing_tokens)
+        leases = [each[0] for each in self._unconfirmed if each[1].token in tokens]
+        if not self.table.confirm(leases, self._clock()):
+            self._heartbeat_at_once()
+        self._start_confirmed()
 
     def _hold(
         self, terms: Terms, runs: Sequence[str], payloads: Sequence[bytes], now: float
@@ -431,30 +443,34 @@ class Session:
         )
         for lease, index in zip(leases, indexes.values(), strict=True):
             lease.timeout = timeouts[index]
-            self._waiting.append((lease, terms, payloads[index], index))
-        if not self._assigned:
-            self._assigned_time = now
+            self._unconfirmed.append((lease, terms, payloads[index], index))
         self._unnamed.extend(leases)
-        self._assigned += len(leases)
 
     def _take_heartbeat_ack(self, ack: worker_pb2.HeartbeatAck) -> None:
         self.table.acknowledged(ack.seq)
         for lease in ack.lost:
             self._lose(_key(lease))
-        if self._fresh_from is not None and ack.seq >= self._fresh_from:
-            self._fresh_from = None
-            self._start_waiting()
         for cancel in ack.cancels:
             self._take_cancel(cancel)
+        if self._unconfirmed:
+            self._start_confirmed()
 
     def _take_cancel(self, cancel: worker_pb2.Cancel) -> None:
         key = _key(cancel.lease)
         if key in self._running:
             self._running[key].stop(Cancelled(cancel.reason or "cancelled"))
-        for waiting in list(self._waiting):
-            if waiting[0].key == key:
-                self._waiting.remove(waiting)
-                self._report(waiting[0], Item(lease=cancel.lease, cancelled=True))
+        elif (lease := self.table.get(key)) is not None and self._withdraw(lease):
+            self._report(lease, Item(lease=cancel.lease, cancelled=True))
+            self._wake_up()
+
+    def _withdraw(self, lease: Lease) -> bool:
+        """Removes an assignment that has not started, and returns whether there was one."""
+        for unstarted in (self._unconfirmed, self._waiting):
+            for index, assigned in enumerate(unstarted):
+                if assigned[0] is lease:
+                    del unstarted[index]
+                    return True
+        return False
 
     def _take_completion_acks(self, frame: worker_pb2.CompletionAcks) -> None:
         sent = self._unanswered.pop(frame.seq, ())
@@ -549,7 +565,7 @@ class Session:
             first = unnamed[0]
             if not (first.finished or first.dropped):
                 since = max(self._heartbeat_extra, first.received)
-                return min(due, since + CONFIRM_AFTER)
+                return min(due, since + self._name_after)
             unnamed.popleft()
         return due
 
@@ -657,7 +673,6 @@ class Session:
 
     def _new_credit(self, now: float) -> worker_pb2.Credit:
         self._credit, self._credit_sent = self._current_credit(), now
-        self._assigned = 0
         slots, seq = self._credit
         return worker_pb2.Credit(slots=slots, seen_assign_seq=seq)
 
@@ -666,24 +681,25 @@ class Session:
         if self._credit == credit:
             return float("inf")
         if self._credit is not None:
-            more = credit[0] - (self._credit[0] - self._assigned)
-            if 0 <= more * 4 < max(1, credit[0]):
-                # It mostly confirms assignments, which the reports of short runs will do anyway.
-                return max(self._credit_sent + COALESCE_LITTLE, self._assigned_time + COALESCE)
+            if credit[1] != self._credit[1]:
+                return float("-inf")  # it acknowledges assignments, which cannot start until then
+            if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
+                return self._credit_sent + COALESCE_LITTLE
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:
         """Free slots, and the newest assignments that they already account for."""
         if self._drain_reason is not None:
             return 0, self._assign_seq
-        taken = len(self._running) + len(self._waiting)
+        taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
         # What ended but is not acknowledged yet takes no slot, and still has to be named.
         nameable = HELD_MAX - taken - len(self._unacknowledged)
         # A leader that is behind with reports would have to hear of each in heartbeats as well.
         tellable = REPORTS_WAITING_MAX - len(self._unsent)
         free = max(0, min(self._identity.slots - taken, nameable, tellable))
         self._look_what_began()
-        return self._pace.free(free, len(self._unbegun) + len(self._waiting)), self._assign_seq
+        unbegun = len(self._unbegun) + len(self._waiting) + len(self._unconfirmed)
+        return self._pace.free(free, unbegun), self._assign_seq
 
     def _look_what_began(self) -> None:
         """In order of their assignment; one that is slow to begin stands for those behind it."""
@@ -703,18 +719,16 @@ class Session:
     # Attempts
 
     def _notice_stall(self) -> None:
-        """After a stall nothing is started before the leader has said which leases still count.
-
-        An assignment may have lain in a buffer since long before it was read; its age cannot be
-        told here, and somebody else may have the run by now.
-        """
+        """After a stall, asks the leader which leases still count."""
         now = self._clock()
         if now - self._awake > STALL:
             self._tell_of_stall(now)
-            self._fresh_from = self._heartbeat_seq + 1
-            self._heartbeat_sent = float("-inf")
-            self._wake_up()
+            self._heartbeat_at_once()
         self._awake, self._awake_monotonic = now, time.monotonic()
+
+    def _heartbeat_at_once(self) -> None:
+        self._heartbeat_sent = float("-inf")
+        self._wake_up()
 
     def _tell_of_stall(self, now: float) -> None:
         """Says for how long nothing here ran, and what of it the machine slept."""
@@ -732,9 +746,22 @@ class Session:
             f"Revalidating {held} leases with the leader" if held else "It holds no leases",
         )
 
+    def _start_confirmed(self) -> None:
+        """Starts the assignments that have been confirmed, and forgets those that were lost."""
+        now, unconfirmed, self._unconfirmed = self._clock(), self._unconfirmed, []
+        for assigned in unconfirmed:
+            lease = assigned[0]
+            if lease.dropped:
+                continue
+            if lease.confirmed:
+                lease.received = now
+                self._waiting.append(assigned)
+            else:
+                self._unconfirmed.append(assigned)
+        self._start_waiting()
+        self._wake_if_due()
+
     def _start_waiting(self) -> None:
-        if self._fresh_from is not None:
-            return
         now, free = self._clock(), self._identity.slots - len(self._running)
         started: list[Assigned] = []
         leases: list[Lease] = []
@@ -758,6 +785,8 @@ class Session:
         self.table.watch(leases, now)  # their handlers may have timeouts of their own
 
     def _release_waiting(self) -> None:
+        self._waiting.extend(self._unconfirmed)
+        self._unconfirmed.clear()
         while self._waiting:
             self._release(self._waiting.popleft()[0])
         self._wake_up()
@@ -777,6 +806,8 @@ class Session:
         if attempt is not None:
             log.warning("%s: the lease with token %d was lost", *key)
             self._lost.add(key)
+            if key not in self._void:
+                self._forgotten_token = max(self._forgotten_token, key[1])
             attempt.stop(LeaseLost("the leader has ended the lease"))
 
     def _stop_overdue(self) -> None:
@@ -784,13 +815,13 @@ class Session:
         for lease, end in self.table.expired(now):
             attempt = self._running.get(lease.key)
             if attempt is None:
-                continue
-            if end is End.TIMED_OUT:
+                if self._withdraw(lease):
+                    self._release(lease)
+            elif end is End.TIMED_OUT:
                 attempt.stop(TimedOut("the attempt timed out"))
-                continue
-            why = "was not renewed" if lease.confirmed else "was never confirmed"
-            log.warning("%s: the lease with token %d %s", *lease.key, why)
-            attempt.stop(LeaseLost(f"the lease {why} in time"))
+            else:
+                log.warning("%s: the lease with token %d was not renewed", *lease.key)
+                attempt.stop(LeaseLost("the lease was not renewed in time"))
         while self._waiting and now - self._waiting[0][0].received > START_WITHIN:
             self._release(self._waiting.popleft()[0])
 
@@ -821,7 +852,7 @@ class Session:
     def _is_done(self) -> bool:
         if self._abort_time is not None and self._clock() >= self._abort_time:
             return True
-        if self._drain_reason is None or self._running or self._waiting:
+        if self._drain_reason is None or self._running or self._waiting or self._unconfirmed:
             return False
         if self._drained_since is None:
             self._drained_since = self._clock()

@@ -11,10 +11,11 @@ end of a lease is logged, and what it means for the run is core/rules/lease.py's
   has the time that it used logged, in steps; a new leader gives it only the rest. So leaders that
   follow each other quickly cannot keep a dead worker's lease alive. Should the worker speak after
   all, that is logged as well, before it is told so: else the next leader would cut it short.
-- An assignment is held for 2 s only, until its worker process says that it has arrived: by a credit
-  that counts it in, or by a heartbeat that names it. Else it is released: its attempt never began.
-  But what a busy leader has not read yet may say so: while frames of that process keep coming in,
-  none is released, for as long as its lease would last.
+- A worker has 2 s to acknowledge an assignment, with a credit or a heartbeat that names it.
+  Otherwise the run is released without using an attempt. That is safe because a worker starts no
+  handler until we confirm the lease, and a confirmed or inherited lease can only expire. While the
+  worker's frames keep arriving the acknowledgement may be unread, so the release waits, for at
+  most the lease's duration.
 - A renewal gives the full duration or nothing: what a worker was once promised must hold.
 - A lease stops being renewed a grace after its run was asked to end, or was due to be over by its
   attempt timeout. So a worker that cannot stop its handler does not hold its job for ever.
@@ -26,7 +27,7 @@ import asyncio
 import heapq
 import logging
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from tocsin_node.clock import ClusterClock
 from tocsin_node.core.command import Expire, LeaseUsed, Release
@@ -71,8 +72,10 @@ class _Live:
 class _Grant:
     """What the leases of one entry have in common; instants are lease time."""
 
-    confirm_until_ms: int
-    received_ms: dict[str, int]  # when a worker process said that it has all of its own, by its id
+    confirm_until_ms: int  # also the agenda slot of its unwatched leases, so it must not change
+    keep_until_ms: int  # the latest deadline of any of its unconfirmed leases
+    received_ms: dict[str, int] = field(default_factory=dict)  # acknowledgements, by instance id
+    watched: set[str] = field(default_factory=set)  # instance ids that have a lease in `_live`
 
 
 class _Agenda:
@@ -81,6 +84,9 @@ class _Agenda:
     def __init__(self) -> None:
         self._runs: dict[int, list[str]] = {}
         self._instants: list[int] = []  # heap of the keys
+
+    def __bool__(self) -> bool:
+        return bool(self._instants)
 
     def clear(self) -> None:
         self._runs.clear()
@@ -183,6 +189,7 @@ class Leases(LeaderLoop):
             if live is None:
                 until_ms = grant.confirm_until_ms
                 live = self._watch(name, until_ms - UNCONFIRMED_MS, until_ms)
+                grant.watched.add(live.instance_id)
             if not live.confirmed and live.instance_id in grant.received_ms:
                 live.renewed_ms = grant.received_ms[live.instance_id]
                 live.deadline_ms = live.renewed_ms + live.duration_ms
@@ -190,6 +197,10 @@ class Leases(LeaderLoop):
                 self._look_later(name, live)
         if live is not None or self._inherited.pop(name, None) is None:
             return live
+        return self._adopt(name)
+
+    def _adopt(self, name: str) -> _Live:
+        """Watches a lease whose history is unknown. Its attempt may have started, so it counts."""
         self._advance()
         run = self._replica.state.runs[name]
         assert run.lease is not None, f"{name} is leased without a lease"
@@ -202,15 +213,26 @@ class Leases(LeaderLoop):
             self._advance()
             self._heard_ms[instance_id] = self._time.now_ms
 
-    def received(self, token: int, instance_id: str) -> None:
-        """Takes in that a worker process has all that it was granted under a token.
+    def received(self, token: int, instance_id: str) -> bool:
+        """Records that a worker process has all the assignments of a token.
 
-        Each of these leases has its full duration from now. Most end before anybody looks at them.
+        Returns:
+            Whether all of these leases are now confirmed, with their full duration. If one of them
+            is already watched it may be ending, and only a heartbeat gets the answer for each.
         """
         grant = self._granted.get(token)
-        if grant is not None:
-            self._advance()
-            grant.received_ms.setdefault(instance_id, self._time.now_ms)
+        if grant is None:
+            return False
+        self._advance()
+        grant.received_ms[instance_id] = self._time.now_ms
+        return instance_id not in grant.watched
+
+    def is_overdue(self, run: str) -> bool:
+        """Whether a lease is unwatched or has outlived its last renewal. Changes nothing."""
+        live = self._live.get(run)
+        if live is None or live.token != self._replica.state.leases.get(run):
+            return True
+        return self._time.now_ms > live.renewed_ms + live.duration_ms or not self._agenda
 
     def renew(self, named: Iterable[tuple[str, int]], instance_id: str) -> list[bool]:
         """Takes in that a worker process spoke for leases; also confirms their assignment.
@@ -407,7 +429,7 @@ class Leases(LeaderLoop):
         next_ms = self._agenda.next_ms()
         while self._granted:
             token, grant = next(iter(self._granted.items()))
-            if next_ms is not None and next_ms <= grant.confirm_until_ms:
+            if next_ms is not None and next_ms <= grant.keep_until_ms:
                 break
             del self._granted[token]  # each of its leases has ended, or was asked for
         if not self._granted:
@@ -437,7 +459,8 @@ class Leases(LeaderLoop):
             return False
         if now_ms >= live.renewed_ms + live.duration_ms:
             return False
-        live.deadline_ms = grant.confirm_until_ms = until_ms
+        live.deadline_ms = until_ms
+        grant.keep_until_ms = max(grant.keep_until_ms, until_ms)
         return True
 
     def _silence(self, name: str, live: _Live) -> LeaseUsed | None:
@@ -464,14 +487,14 @@ class Leases(LeaderLoop):
         granted: dict[int, list[str]] = {}  # by token
         for stage, names in changes.leased:
             token = stage.last_token
-            is_new = token == changes.index
-            new = names if is_new else self._unknown(names, cancelled=stage.cancel_requested)
-            if new:
-                granted.setdefault(token, []).extend(new)
+            if token == changes.index and not changes.anew:
+                granted.setdefault(token, []).extend(names)
+            else:
+                self._follow(names, cancelled=stage.cancel_requested)
         for token, names in granted.items():
             self._advance()
             deadline_ms = self._time.now_ms + UNCONFIRMED_MS
-            self._granted[token] = _Grant(deadline_ms, {})
+            self._granted[token] = _Grant(deadline_ms, deadline_ms)
             if self._agenda.next_ms() is None:
                 self._wake.set()  # it may sleep for as long as there is nothing to look at
             self._agenda.add(deadline_ms, names)
@@ -481,17 +504,16 @@ class Leases(LeaderLoop):
             for run in changes.waiting:
                 self._live.pop(run.name, None)
 
-    def _unknown(self, names: Sequence[str], *, cancelled: bool) -> list[str]:
-        """Those runs whose leases are older than the entry that changed them, and not watched."""
-        unknown: list[str] = []
+    def _follow(self, names: Sequence[str], *, cancelled: bool) -> None:
+        """Follows a change to runs that were leased by an earlier entry."""
         for name in names:
             live = self._find(name)
             if live is None:
-                unknown.append(name)
-            elif cancelled:
+                live = self._adopt(name)
+                self._wake.set()
+            if cancelled:
                 self._advance()
                 self._note_cancel(live)
-        return unknown
 
     def _watch(self, name: str, granted_ms: int, confirm_until_ms: int | None) -> _Live:
         """Begins to watch a lease by itself.

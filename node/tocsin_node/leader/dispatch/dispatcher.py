@@ -26,7 +26,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
-from tocsin_node.leader.dispatch.ready import BLOCKED, READY, Ticket
+from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
 from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -74,6 +74,10 @@ class Dispatcher(LeaderLoop):
     def oldest_due_time_ms(self) -> int | None:
         """The earliest due time among ready, unassigned runs."""
         return self._placement.ready.oldest_due_time_ms()
+
+    def knows(self, run: str) -> bool:
+        """Whether a waiting run is queued, delayed, blocked or being granted."""
+        return self._placement.place_of(run) is not NOWHERE
 
     def explain(self, run: Run) -> str:
         """Why a run waits, for people; "" when it does not, or when only the leader knows."""
@@ -231,47 +235,42 @@ class Dispatcher(LeaderLoop):
         for batch in batches:
             self._assign(batch, islice(answers, len(batch.tickets)))
 
-    def _is_outdated(self, ticket: Ticket) -> bool:
-        """Whether the run was retried with another definition while its grant was in flight."""
-        state = self._replica.state
-        if (run := state.runs.get(ticket.run)) is None:
-            return False
-        return (run.template, state.payload_of(run)) != (ticket.spec, ticket.payload)
-
     def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
-        """Sends a session what it was granted, as far as that still holds."""
+        """Sends a session the runs that it was granted and still holds.
+
+        A ticket only predicts a run: an edit or a retry may have come between it and the grant.
+        What is sent therefore comes from the run's record.
+        """
         session, state = batch.session, self._replica.state
         there = self.sessions.get(session.instance_id) is session
         held: list[Assigned] = []
         lost: list[Release] = []
+        size_bytes = 0
         for ticket, result in zip(batch.tickets, results, strict=True):
-            name, spec, payload = ticket.run, ticket.spec, ticket.payload
+            name = ticket.run
             if not isinstance(result, Applied):  # faster than a check that fails
                 self._refused(name, result)
                 continue
-            granted = result.value
-            assert isinstance(granted, Run), f"a grant gave {granted!r}"
-            if granted.stage.hand_retry_count and self._is_outdated(ticket):
-                lost.append(Release(name, granted.last_token, "its definition changed"))
-                continue
-            if there and state.changed_runs.get(name) is granted:
-                # By the newest entry, which has left it so; else it is to be looked for.
-                held.append((granted, spec, payload))
-                continue
-            run = state.runs.get(name)
-            if run is None:
-                continue
-            token, stage = granted.stage.last_token, run.stage
-            if stage.last_token != token or stage.lease is None:
-                continue  # ended in the meantime
+            run = result.value
+            assert isinstance(run, Run), f"a grant gave {run!r}"
+            token = run.stage.last_token
+            if state.changed_runs.get(name) is not run:  # a later entry may have changed it
+                run = state.runs.get(name)
+                if run is None or run.stage.last_token != token or run.stage.lease is None:
+                    continue
+            spec, stage = run.template, run.stage
             if not there:
                 lost.append(Release(name, token, "its worker's session ended"))
             elif stage.cancel_requested:
                 lost.append(Release(name, token, stage.reason))
+            elif spec is not ticket.spec and not session.serves(spec):
+                lost.append(Release(name, token, "its definition changed"))
             else:
+                payload = state.payload_of(run)
+                size_bytes += len(payload) + len(stage.checkpoint)
                 held.append((run, spec, payload))
         if held:
-            session.send(held, batch.size_bytes)
+            session.send(held, size_bytes)
         if lost:
             self._leases.end_soon(lost)
 

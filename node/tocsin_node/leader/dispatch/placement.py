@@ -106,9 +106,7 @@ class Placement:
                 self._withdraw(tickets[name])
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
-            ticket = Ticket(
-                origin.due_time_ms, number, name, job, namespace, spec, payload, size_bytes, own
-            )
+            ticket = Ticket(origin.due_time_ms, number, name, job, namespace, spec, size_bytes, own)
             tickets[name] = ticket
             if not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
@@ -132,7 +130,7 @@ class Placement:
     def _withdraw(self, ticket: Ticket) -> None:
         if ticket.place is READY:
             self.ready.withdraw(ticket)
-        ticket.place, ticket.payload = NOWHERE, b""
+        ticket.place = NOWHERE
         self._free(ticket.job, ticket.spec)  # runs behind it may take its place
 
     def _delay(self, ticket: Ticket, until_ms: int) -> None:
@@ -359,7 +357,7 @@ class Placement:
             if (session := self._idle_session(sessions, spec)) is not None:
                 batch = batches.setdefault(session, Batch(session))
                 payload = job.payload if own_payload is None else own_payload
-                ticket = Ticket(0, 0, run, name, namespace, spec, payload, place=GRANTING)
+                ticket = Ticket(0, 0, run, name, namespace, spec, place=GRANTING)
                 self._tickets[run] = ticket
                 batch.tickets.append(ticket)
                 self.capacity.reserve_run(ticket, batch.reserved)

@@ -60,7 +60,6 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     job: str
     namespace: str
     spec: JobSpec  # its own payload may be missing
-    payload: bytes
     size_bytes: int = 0  # of the payload and the checkpoint
     job_runs: RunIndex | None = None  # None for a run that is granted as it is created
     place: Place = NOWHERE

@@ -83,6 +83,9 @@ class Session:
     def free_bytes(self) -> int:
         return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
 
+    def serves(self, spec: JobSpec) -> bool:
+        return spec.queue in self.queues and spec.handler in self.handlers
+
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
 
@@ -210,16 +213,22 @@ class Sessions:
 
     # -- room and load -----------------------------------------------------------------------------
 
-    def credit(self, session: Session, *, slots: int, seen_assign_seq: int) -> None:
-        """Takes in how many slots are free after the assignments up to `seen_assign_seq`."""
+    def credit(self, session: Session, *, slots: int, seen_assign_seq: int) -> list[int]:
+        """Records how many slots are free after the assignments up to `seen_assign_seq`.
+
+        Returns:
+            The tokens whose leases this confirms.
+        """
         session.credit = slots
-        unseen = session.unseen
+        unseen, confirmed = session.unseen, []
         while unseen and unseen[0][0] <= seen_assign_seq:
             _, items, token = unseen.popleft()
             session.unseen_items -= items
-            if not unseen or unseen[0][2] != token:  # else there are more frames of it
-                self._leases.received(token, session.instance_id)
+            is_last_frame = not unseen or unseen[0][2] != token
+            if is_last_frame and self._leases.received(token, session.instance_id):
+                confirmed.append(token)
         self.reconsider(session)
+        return confirmed
 
     def reconsider(self, session: Session) -> None:
         """Must be called when a session's load changes or it may have gained room."""

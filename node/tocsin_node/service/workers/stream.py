@@ -87,6 +87,7 @@ class SessionStream:
         self._context = context
         self._session: Session | None = None
         self._reads_groups = self._reads_columns = False  # the worker, as its Hello says
+        self._reads_confirmations = False
         self._handler = asyncio.current_task()
         self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
         self._backlog_bytes = 0
@@ -299,12 +300,16 @@ class SessionStream:
                     "FIELD_INVALID", "no Hello received; it must be the first frame"
                 ) from None
             await self._service.time_slice.admit()
-            await self._greet(first)
+            undelivered = await self._greet(first)
             async for frame in frames:
                 self._hear()
                 await self._service.time_slice.admit()
                 if self._ended:
                     return
+                if undelivered:
+                    # Only now is the Hello known to be current, not from an abandoned connection.
+                    self._service.leases.end_soon(undelivered)
+                    undelivered = []
                 await self._take(frame)
         except StopAsyncIteration:
             pass
@@ -317,7 +322,8 @@ class SessionStream:
         finally:
             self._end()
 
-    async def _greet(self, frame: worker_pb2.SessionRequest) -> None:
+    async def _greet(self, frame: worker_pb2.SessionRequest) -> list[Release]:
+        """Opens the session, and returns the releases of assignments that never arrived."""
         if frame.WhichOneof("msg") != "hello":
             raise refuse_field("msg", frame.WhichOneof("msg"), "hello as the first frame")
         service, hello = self._service, frame.hello
@@ -339,28 +345,27 @@ class SessionStream:
         await service.time_slice.admit()
         if not service.leads() or self._ended:
             self.redirect()
-            return
-        self._disown(hello)
+            return []
+        self._reads_confirmations = hello.reads_confirmations
         self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
         self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
         self._session = session
         service.dispatcher.sessions.attach(session)
+        return self._undelivered(hello)
 
-    def _disown(self, hello: worker_pb2.Hello) -> None:
-        """Ends the leases of this worker process that it does not name: it has never heard of them.
+    def _undelivered(self, hello: worker_pb2.Hello) -> list[Release]:
+        """Releases for the leases of this worker process that it cannot have started.
 
         Such an assignment was lost on its way, often with the leader that sent it. Waiting for it
         to expire would cost time, and an attempt that was never made.
         """
         named = {(lease.run, lease.fencing_token) for lease in hello.held}
         held = self._service.dispatcher.holders.held_by(hello.instance_id)
-        unknown = [
+        return [
             Release(run, token, "the worker reconnected without this lease")
             for run, token in held.items()
-            if (run, token) not in named
+            if (run, token) not in named and token > hello.forgotten_token
         ]
-        if unknown:
-            self._service.leases.end_soon(unknown)
 
     def _welcome(self, hello: worker_pb2.Hello, spoken_for: list[bool]) -> worker_pb2.Welcome:
         """Sorts the leases that the worker holds; those it spoke for may have ended since."""
@@ -371,6 +376,7 @@ class SessionStream:
             max_batch=REPORTS_ADVISED,
             incarnation=replica.state.incarnation,
             reads_groups=True,
+            sends_confirmations=hello.reads_confirmations,
         )
         leases = replica.config.leases
         heartbeat_ms = leases.default_ms // leases.heartbeats_per_lease
@@ -416,9 +422,11 @@ class SessionStream:
     def _take_credit(self, session: Session, credit: worker_pb2.Credit) -> None:
         if not 0 <= credit.slots <= SLOTS_MAX:
             raise refuse_field("credit.slots", credit.slots, f"0 to {SLOTS_MAX}")
-        self._service.dispatcher.sessions.credit(
+        tokens = self._service.dispatcher.sessions.credit(
             session, slots=credit.slots, seen_assign_seq=credit.seen_assign_seq
         )
+        if tokens and self._reads_confirmations:
+            self._send(_Frame(confirmed=worker_pb2.Confirmed(fencing_tokens=tokens)))
 
     # -- reports -----------------------------------------------------------------------------------
 
