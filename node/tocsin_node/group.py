@@ -19,6 +19,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
@@ -93,6 +94,7 @@ class RaftGroup:
                 Upgrade(self.replica),
                 ByteLimitKeeper(self.replica),
                 self.zones,
+                SelfCheck(self.replica, self.leases, self.dispatcher, ticker),
             ),
             on_serving=on_serving,
             on_fatal=on_fatal,

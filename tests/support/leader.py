@@ -39,6 +39,7 @@ from tocsin_node.leader.bulk import Wide
 from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.planning import planner
@@ -207,6 +208,7 @@ class Node:
         self.watchdog = Watchdog(self.replica)
         self.wide = Wide(self.replica)
         self.deadlines = Deadlines(self.replica)
+        self.self_check = SelfCheck(self.replica, self.leases, self.dispatcher, self.ticker)
         self.service = WorkerService(self.replica, self.dispatcher, self.leases)
 
     def start(self) -> None:
@@ -216,8 +218,10 @@ class Node:
         self.watchdog.start(self.engine.term)
         self.wide.start(self.engine.term)
         self.deadlines.start(self.engine.term)
+        self.self_check.start(self.engine.term)
 
     async def stop(self) -> None:
+        await self.self_check.stop()
         await self.deadlines.stop()
         await self.wide.stop()
         await self.watchdog.stop()

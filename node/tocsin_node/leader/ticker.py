@@ -75,12 +75,18 @@ class Ticker(LeaderLoop):
         self._zones_told = False  # that this node's tzdata is too old, in this term
         self._look_ms = 0  # as of the last refill, no further job is due before this instant
         self._full = False  # as many runs are waiting as may
+        self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
 
     def backlog(self) -> int:
         """How many due jobs are queued to fire next."""
         return len(self._backlog)
+
+    @property
+    def suspended(self) -> bool:
+        """Whether due jobs wait on purpose: for room, or for an agreed time."""
+        return self._full or not self._replica.clock.is_known
 
     def _on_start(self) -> None:
         """Begins to fire, each job from its mark."""
@@ -251,6 +257,7 @@ class Ticker(LeaderLoop):
                 for name, result in zip(names, results, strict=True)
                 if type(result) is Rejected
             ]
+            self.fired_count += len(names) - len(refused)
             for name, rejected in refused:
                 job = self._replica.state.job(name)
                 if job is not None and rejected.reason not in _TRANSIENT:
