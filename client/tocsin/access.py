@@ -27,13 +27,23 @@ class Principal:
 
 @dataclass(frozen=True)
 class NamespacePolicy:
-    """The queues and fences granted to a namespace, and its quotas. A quota of 0 means none."""
+    """The queues and fences granted to a namespace, and its quotas. A quota of 0 means none.
+
+    Attributes:
+        max_priority: 0 to 9. Jobs with a higher priority fire and are dispatched at this one.
+    """
 
     name: str
     queues: Sequence[str] = ()
     fence_prefixes: Sequence[str] = ()
     max_jobs: int = 0
     max_pending_runs: int = 0
+    max_priority: int | None = None
+    max_payload_bytes: int = 0
+    max_checkpoint_bytes: int = 0
+    max_fences: int = 0
+    max_calendars: int = 0
+    max_backfills: int = 0
 
 
 @dataclass(frozen=True)
@@ -88,7 +98,11 @@ class Identity:
 
 @dataclass(frozen=True)
 class AccessEvent:
-    """One row of the access log. `action` is the name of the RPC."""
+    """One row of the access log. `action` is the name of the RPC.
+
+    Attributes:
+        follows_gap: events were evicted between this one and the one that was read before it.
+    """
 
     sequence: int
     log_index: int
@@ -98,3 +112,4 @@ class AccessEvent:
     action: str
     target: str
     administrative: bool
+    follows_gap: bool = False

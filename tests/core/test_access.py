@@ -13,6 +13,7 @@ from tocsin_node.core.model import JobSpec, Overlap
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules.access import SESSIONS_PER_TOKEN_MAX
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.store.access_log import EventLog
 
 TOKEN = Token("a" * 64, "ann", T0 + 60_000)
 
@@ -83,8 +84,12 @@ def test_triggers_cannot_evict_access_changes(monkeypatch):
         m.done(c.TriggerJob(by_ann(m), NAME, None))
     access = restore(snapshot(m.state)).access
     assert [each.sequence for each in access.admin_events] == [1]
-    assert [each.sequence for each in access.other_events] == [9, 10, 11]
-    assert vars(access) == vars(m.state.access) | {"changed_index": 0}
+    assert [each.sequence for each in access.other_events()] == [9, 10, 11]
+    restored, original = (
+        {key: list(each) if isinstance(each, EventLog) else each for key, each in vars(one).items()}
+        for one in (access, m.state.access)
+    )
+    assert restored == original | {"changed_index": 0}
 
 
 def test_a_withdrawn_queue_blocks_single_and_grouped_grants():
@@ -111,7 +116,7 @@ def test_the_job_quota_applies_to_batches():
         )
     )
     assert list(m.state.jobs) == ["default/a", "default/b", "other/d"]
-    assert [each.target for each in m.state.access.other_events] == list(m.state.jobs)
+    assert [each.target for each in m.state.access.other_events()] == list(m.state.jobs)
 
 
 def test_the_pending_quota_rejects_requests_but_never_an_occurrence():

@@ -6,7 +6,7 @@ from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, ByteLimits, JobSpec, Overlap, RunState
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import storage
+from tocsin_node.core.rules import eviction
 
 
 def limit(m, **limits):
@@ -45,7 +45,7 @@ def test_the_oldest_outputs_go_first_and_outcomes_stay(m):
 
 
 def test_a_lowered_limit_is_reached_over_several_entries(m, monkeypatch):
-    monkeypatch.setattr(storage, "OUTPUTS_DROPPED_MAX", 2)
+    monkeypatch.setattr(eviction, "OUTPUTS_DROPPED_MAX", 2)
     m.create()
     for _ in range(5):
         finish(m, result=b"x")

@@ -20,6 +20,7 @@ from tests.properties.world import World, held_in
 from tocsin_node.core import snapshot as snapshot_module
 from tocsin_node.core.batch import single_commands
 from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.lease import blocked
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot
@@ -43,6 +44,15 @@ def replay(log: list[tuple[int, int, list[bytes]]], state: State) -> State:
     for index, stamp_ms, payloads in log:
         apply_payloads(state, index, stamp_ms, payloads)
     return state
+
+
+def usage(state):
+    """What each namespace holds of every shared limit. The parts must add up to the total."""
+    found = {}
+    for resource, share in capacity.usage(state, "").items():
+        found[resource.name] = +Counter(dict(capacity.holdings(state, resource)))
+        assert found[resource.name].total() == share.total, resource.name
+    return found
 
 
 def indexes(state: State) -> dict[str, object]:
@@ -77,7 +87,7 @@ def indexes(state: State) -> dict[str, object]:
         },
         "due": jobs,
         "failed": {job: list(names) for job, names in state.failed.items()},
-        "usage": [getattr(state.usage, name) for name in type(state.usage).__slots__],
+        "usage": usage(state),
         "alerts": state.alerts.raised,
         "waiting": waiting,
         "held": held_in(state),

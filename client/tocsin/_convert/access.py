@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from tocsin._convert.common import from_timestamp, optional_time, timestamp
+from tocsin._quotas import QUOTAS
 from tocsin.access import AccessEvent, AccessPolicy, Identity, NamespacePolicy, Principal, Token
 from tocsin.v1 import access_pb2
 
@@ -33,8 +34,8 @@ def from_namespace(proto: access_pb2.NamespacePolicy) -> NamespacePolicy:
         proto.name,
         tuple(proto.queues),
         tuple(proto.fence_prefixes),
-        proto.max_jobs,
-        proto.max_pending_runs,
+        max_priority=proto.max_priority if proto.HasField("max_priority") else None,
+        **{quota.field: getattr(proto, quota.field) for quota in QUOTAS},
     )
 
 
@@ -69,4 +70,5 @@ def from_event(proto: access_pb2.AccessEvent) -> AccessEvent:
         proto.action,
         proto.target,
         proto.administrative,
+        proto.follows_gap,
     )

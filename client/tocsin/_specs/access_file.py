@@ -10,13 +10,12 @@ from typing import Any
 
 from tocsin._input.documents import read_document
 from tocsin._input.tree import Fault, Tree, join, known_keys, shown
+from tocsin._quotas import COUNT_MAX, PRIORITY_MAX, QUOTAS, Quota, parse_bytes
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import parse_instant
 from tocsin._specs.tree import as_list, as_text
 from tocsin._transport.credentials import PREFIX, format_hash, parse_hash
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal, Token
-
-QUOTA_MAX = 999_999_999
 
 _SECRET = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
 
@@ -54,7 +53,7 @@ def access_document(policy: AccessPolicy) -> dict[str, Any]:
         each.name: {
             key: list(value) if isinstance(value, tuple) else value
             for key, value in asdict(each).items()
-            if value and key != "name"
+            if (value is not None if key == "max_priority" else value) and key != "name"
         }
         for each in policy.namespaces
     }
@@ -72,15 +71,14 @@ def access_document(policy: AccessPolicy) -> dict[str, Any]:
 
 def _namespace(name: str, value: Tree, faults: list[Fault]) -> NamespacePolicy:
     path = join("namespaces", name)
-    fields = _mapping(
-        value, path, faults, ("queues", "fence_prefixes", "max_jobs", "max_pending_runs")
-    )
+    keys = ("queues", "fence_prefixes", *(quota.field for quota in QUOTAS), "max_priority")
+    fields = _mapping(value, path, faults, keys)
     return NamespacePolicy(
         name,
         _texts(fields, "queues", path, faults),
         _texts(fields, "fence_prefixes", path, faults),
-        _quota(fields, "max_jobs", path, faults),
-        _quota(fields, "max_pending_runs", path, faults),
+        max_priority=_number(fields, "max_priority", PRIORITY_MAX, path, faults),
+        **{quota.field: _quota(fields, quota, path, faults) for quota in QUOTAS},
     )
 
 
@@ -114,9 +112,24 @@ def _texts(fields: dict[str, Tree], key: str, path: str, faults: list[Fault]) ->
     return tuple(as_text(item, path, faults) for item in as_list(fields.get(key), path, faults))
 
 
-def _quota(fields: dict[str, Tree], key: str, path: str, faults: list[Fault]) -> int:
-    text = as_text(fields.get(key, "0"), join(path, key), faults)
-    if re.fullmatch(r"[0-9]{1,9}", text):
+def _quota(fields: dict[str, Tree], quota: Quota, path: str, faults: list[Fault]) -> int:
+    if not quota.in_bytes:
+        return _number(fields, quota.field, COUNT_MAX, path, faults) or 0
+    path = join(path, quota.field)
+    try:
+        return parse_bytes(as_text(fields.get(quota.field, "0"), path, faults))
+    except ValueError as error:
+        faults.append(Fault(path, str(error)))
+        return 0
+
+
+def _number(
+    fields: dict[str, Tree], key: str, most: int, path: str, faults: list[Fault]
+) -> int | None:
+    if key not in fields:
+        return None
+    text = as_text(fields[key], join(path, key), faults)
+    if re.fullmatch(r"[0-9]{1,9}", text) and int(text) <= most:
         return int(text)
-    faults.append(Fault(join(path, key), f"got {shown(text)}, expected 0 to {QUOTA_MAX}"))
-    return 0
+    faults.append(Fault(join(path, key), f"got {shown(text)}, expected 0 to {most}"))
+    return None

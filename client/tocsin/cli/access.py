@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from itertools import islice
 from pathlib import Path
@@ -11,7 +11,8 @@ from typing import Any
 import click
 import yaml
 
-from tocsin._specs.access_file import QUOTA_MAX, access_document, read_access
+from tocsin._quotas import COUNT_MAX, PRIORITY_MAX, QUOTAS, Quota, parse_bytes
+from tocsin._specs.access_file import access_document, read_access
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import shown_instant
 from tocsin.access import AccessEvent, AccessPolicy, NamespacePolicy, Principal
@@ -28,18 +29,14 @@ LOG_TAIL = 100
 
 def _policy_options(function: Function) -> Function:
     """Options named after the fields of NamespacePolicy."""
-    quota: dict[str, Any] = {
-        "type": click.IntRange(1, QUOTA_MAX),
-        "metavar": "N",
-        "callback": lambda ctx, param, value: value or 0,
-    }
     for option in (
         click.option(
-            "--max-pending-runs",
-            help="Reject triggers and manual retries while this many runs wait.",
-            **quota,
+            "--max-priority",
+            type=click.IntRange(0, PRIORITY_MAX),
+            metavar="N",
+            help="Fire and dispatch jobs with a higher priority at this one.",
         ),
-        click.option("--max-jobs", help="Most jobs that the namespace may have.", **quota),
+        *map(_quota_option, reversed(QUOTAS)),
         click.option(
             "--fence-prefix",
             "fence_prefixes",
@@ -53,6 +50,22 @@ def _policy_options(function: Function) -> Function:
     ):
         function = option(function)
     return function
+
+
+def _quota_option(quota: Quota) -> Callable[[Function], Function]:
+    return click.option(
+        "--" + quota.field.replace("_", "-"),
+        type=_byte_quota if quota.in_bytes else click.IntRange(1, COUNT_MAX),
+        metavar="SIZE" if quota.in_bytes else "N",
+        callback=lambda ctx, param, value: value or 0,
+        help=quota.help,
+    )
+
+
+def _byte_quota(text: str) -> int:
+    if size := parse_bytes(text):
+        return size
+    raise ValueError("must be at least 1B; to remove a quota, use `tocsin access apply`")
 
 
 @click.group()
@@ -129,8 +142,8 @@ def grant(settings: Settings, /, *, namespace: str, **fields: Any) -> None:
       tocsin access grant billing --queue reports
       tocsin access grant billing --max-jobs 1000 --max-pending-runs 5000
     """
-    if not any(fields.values()):
-        raise click.UsageError("specify a queue, a fence prefix or a quota")
+    if not any(fields.values()) and fields["max_priority"] is None:
+        raise click.UsageError("specify a queue, a fence prefix, a quota or a priority cap")
     with settings.client() as client:
         policy = AccessPolicy(namespaces=[NamespacePolicy(namespace, **fields)])
         _show_changes(settings, client.apply_access(policy, merge=True))
@@ -213,6 +226,8 @@ def plan(settings: Settings, /) -> None:
 def log(settings: Settings, /, *, after: int | None, admin: bool, follow: bool) -> None:
     """Print the access log, oldest first. With -o json, each event is one line.
 
+    Where events have been evicted, a note on stderr and the field `follows_gap` report it.
+
     \b
     Examples:
       tocsin access log --admin
@@ -223,6 +238,9 @@ def log(settings: Settings, /, *, after: int | None, admin: bool, follow: bool) 
             newest = client.access_log(newest_first=True, administrative_only=admin)
             after = min((each.sequence for each in islice(newest, LOG_TAIL)), default=1) - 1
         for event in client.access_log(after=after, administrative_only=admin, follow=follow):
+            if event.follows_gap:
+                _output.note(f"gap: events after {after} and before {event.sequence} were evicted")
+            after = event.sequence
             _show_event(settings, event)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from tocsin._private_file import write_private
+from tocsin._quotas import QUOTAS
 from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
@@ -239,8 +240,8 @@ def _print_identity(found: Identity) -> None:
         parts = {
             "queues": ", ".join(policy.queues) or "none",
             "fence prefixes": ", ".join(policy.fence_prefixes),
-            "job quota": policy.max_jobs,
-            "pending-run quota": policy.max_pending_runs,
+            **{f"{quota.label} quota": getattr(policy, quota.field) for quota in QUOTAS},
+            "priority cap": "" if policy.max_priority is None else str(policy.max_priority),
         }
         text = "; ".join(f"{label} {value}" for label, value in parts.items() if value)
         pairs.append((f"Namespace {policy.name}", text))

@@ -64,12 +64,30 @@ class NamespacePolicy(_message.Message):
     FENCE_PREFIXES_FIELD_NUMBER: _builtins.int
     MAX_JOBS_FIELD_NUMBER: _builtins.int
     MAX_PENDING_RUNS_FIELD_NUMBER: _builtins.int
+    MAX_PRIORITY_FIELD_NUMBER: _builtins.int
+    MAX_PAYLOAD_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_CHECKPOINT_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_FENCES_FIELD_NUMBER: _builtins.int
+    MAX_CALENDARS_FIELD_NUMBER: _builtins.int
+    MAX_BACKFILLS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The namespace."""
     max_jobs: _builtins.int
     """The most jobs it may have; 0 for no quota."""
     max_pending_runs: _builtins.int
     """Triggers and manual retries are rejected while this many runs wait; 0 for no quota."""
+    max_priority: _builtins.int
+    """0 to 9. Jobs with a higher priority fire and are dispatched at this one. Default: no cap."""
+    max_payload_bytes: _builtins.int
+    """The most bytes of payloads that it may store; 0 for no quota."""
+    max_checkpoint_bytes: _builtins.int
+    """The most bytes of checkpoints that it may store; 0 for no quota."""
+    max_fences: _builtins.int
+    """The most fences that its runs may create; 0 for no quota."""
+    max_calendars: _builtins.int
+    """The most calendars it may have; 0 for no quota."""
+    max_backfills: _builtins.int
+    """The most active backfills it may have; 0 for no quota."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues that its jobs may use. At most 200."""
@@ -86,12 +104,20 @@ class NamespacePolicy(_message.Message):
         fence_prefixes: _abc.Iterable[_builtins.str] | None = ...,
         max_jobs: _builtins.int = ...,
         max_pending_runs: _builtins.int = ...,
+        max_priority: _builtins.int | None = ...,
+        max_payload_bytes: _builtins.int = ...,
+        max_checkpoint_bytes: _builtins.int = ...,
+        max_fences: _builtins.int = ...,
+        max_calendars: _builtins.int = ...,
+        max_backfills: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority", "max_priority", b"max_priority"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fence_prefixes", b"fence_prefixes", "max_jobs", b"max_jobs", "max_pending_runs", b"max_pending_runs", "name", b"name", "queues", b"queues"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority", "fence_prefixes", b"fence_prefixes", "max_backfills", b"max_backfills", "max_calendars", b"max_calendars", "max_checkpoint_bytes", b"max_checkpoint_bytes", "max_fences", b"max_fences", "max_jobs", b"max_jobs", "max_payload_bytes", b"max_payload_bytes", "max_pending_runs", b"max_pending_runs", "max_priority", b"max_priority", "name", b"name", "queues", b"queues"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__max_priority: _TypeAlias = _typing.Literal["max_priority"]  # noqa: Y015
+    _WhichOneofArgType__max_priority: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_priority) -> _WhichOneofReturnType__max_priority | None: ...
 
 Global___NamespacePolicy: _TypeAlias = NamespacePolicy  # noqa: Y015
 
@@ -159,6 +185,7 @@ class AccessEvent(_message.Message):
     ACTION_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     ADMINISTRATIVE_FIELD_NUMBER: _builtins.int
+    FOLLOWS_GAP_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Increases by one with each event."""
     log_index: _builtins.int
@@ -173,6 +200,8 @@ class AccessEvent(_message.Message):
     """What it changed."""
     administrative: _builtins.bool
     """Whether it changed access or the cluster itself."""
+    follows_gap: _builtins.bool
+    """Whether events were evicted between this one and the one listed before it, or `after_sequence`."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """Cluster time of that entry."""
@@ -188,10 +217,11 @@ class AccessEvent(_message.Message):
         action: _builtins.str = ...,
         target: _builtins.str = ...,
         administrative: _builtins.bool = ...,
+        follows_gap: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "log_index", b"log_index", "principal", b"principal", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "follows_gap", b"follows_gap", "log_index", b"log_index", "principal", b"principal", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

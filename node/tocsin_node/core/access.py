@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record
 
 ROOT = "root"  # the principal of the tokens in `auth.admins`
@@ -40,13 +43,19 @@ class Token(Record, frozen=True):
 
 
 class NamespacePolicy(Record, frozen=True):
-    """The grants and quotas of a namespace."""
+    """The grants and quotas of a namespace. A quota of 0 means none; see shares.py."""
 
     name: str
     queues: tuple[str, ...] = ()  # sorted
     fence_prefixes: tuple[str, ...] = ()  # sorted; in addition to `<name>/`
-    max_jobs: int = 0  # 0: no quota
-    max_pending_runs: int = 0  # 0: no quota
+    max_jobs: int = 0
+    max_pending_runs: int = 0
+    max_priority: Annotated[int | None, Since(6)] = None  # caps the effective priority of its runs
+    max_payload_bytes: Annotated[int, Since(6)] = 0
+    max_checkpoint_bytes: Annotated[int, Since(6)] = 0
+    max_fences: Annotated[int, Since(6)] = 0
+    max_calendars: Annotated[int, Since(6)] = 0
+    max_backfills: Annotated[int, Since(6)] = 0
 
     def allows_fence(self, resource: str) -> bool:
         return resource.startswith((f"{self.name}/", *self.fence_prefixes))

@@ -80,11 +80,11 @@ from tocsin_node.core.rules import (
     bulk,
     calendars,
     checks,
+    eviction,
     jobs,
     limits,
     occurrences,
     runs,
-    storage,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -118,8 +118,10 @@ def apply_entry(
             results.append(audit.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
         else:
             results.append(_HANDLERS[type(command)](state, command))
-    runs.retain_all(state)
-    storage.drop_outputs(state)
+    eviction.evict_runs(state)
+    eviction.evict_outputs(state)
+    if state.schema >= 6:
+        state.fences.drop_expired(state.time_ms)
     state.end_entry()
     return results
 
@@ -133,7 +135,7 @@ def refusal(state: State, command: Command) -> Rejected | None:
     if check is None:
         return None
     if (key := getattr(command, "request", None)) is not None:
-        known = checks.known_request(state, key, {})
+        known = checks.known_request(state, key, {}, getattr(command, "name", ""))
         if known is not None:
             return known if isinstance(known, Rejected) else None
     return check(state, command)
@@ -142,7 +144,12 @@ def refusal(state: State, command: Command) -> Rejected | None:
 def _use_schema(state: State, command: UseSchema) -> Result:
     if state.schema < 6 <= command.level:
         begin_results(state)
-    state.schema = max(state.schema, command.level)
+    state.use_schema(command.level)
+    return Applied()
+
+
+def _set_byte_limits(state: State, command: SetByteLimits) -> Result:
+    state.byte_limits = command.limits
     return Applied()
 
 
@@ -207,7 +214,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SaveCheckpoint: runs.save_checkpoint,
     LeaseUsed: runs.lease_used,
     RaiseAlert: alerts.raise_alert,
-    SetByteLimits: storage.set_limits,
+    SetByteLimits: _set_byte_limits,
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,
     ApplyJobs: jobs.apply_jobs,

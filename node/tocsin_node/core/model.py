@@ -364,7 +364,7 @@ class Attempt(Record, frozen=True):
     error_kind: str = ""
     error_message: str = ""
     end_index: int = 0  # log index of the entry that ended it
-    output_dropped: Annotated[bool, Since(5)] = False  # see rules/storage.py
+    output_dropped: Annotated[bool, Since(5)] = False  # see rules/eviction.py
     details: Annotated[bytes, Since(5)] = b""  # opaque, such as a process's output and exit code
 
 
@@ -643,7 +643,7 @@ class Limits(Record, frozen=True):
 
 
 class ByteLimits(Record, frozen=True):
-    """Cluster-wide totals in bytes; 0 means unbounded. See rules/storage.py."""
+    """Cluster-wide totals in bytes; 0 means unbounded. See shares.py."""
 
     outputs: int = 0
     payloads: int = 0

@@ -40,6 +40,7 @@ from tocsin_node.core.model import (
     Span,
     Term,
     TimeBase,
+    namespace_of,
 )
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
@@ -48,6 +49,7 @@ from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.run_index import added
 from tocsin_node.core.store.runs import ENTER
+from tocsin_node.core.store.shelves import runs_in
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
 
@@ -423,7 +425,8 @@ def restore_chunks(
     state = State(on_names)
     state.index, state.term, state.time_ms = head.index, head.term, head.time_ms
     state.limits = head.limits
-    state.requests.floor_ms, state.schema = head.request_floor_ms, head.schema
+    state.requests.floor_ms = head.request_floor_ms
+    state.use_schema(head.schema)
     state.incarnation, state.restored = head.incarnation, head.restored
     state.base, state.tzdata = head.base, head.tzdata
     decode_section = msgspec.msgpack.Decoder(_Section).decode
@@ -546,7 +549,7 @@ def _sums(bases: list[int], since: list[int]) -> list[int]:
 def _load_version(state: State, row: tuple[str, int, JobSpec]) -> None:
     name, version, spec = row
     state.versions[name, version] = PastVersion(spec, 0)  # until those that refer to it are loaded
-    state.usage.payload_bytes += len(spec.payload)
+    state.usage.payloads.add(namespace_of(name), len(spec.payload))
     use_calendars(state, spec, +1)
 
 
@@ -576,8 +579,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
     ]
     for run, job in zip(rows.each(templates), jobs, strict=True):
         state.runs[run.name] = run
-        state.usage.change_run(None, run)
         own = state.index_of(job)
+        state.usage.change_run(own.namespace.outputs, None, run)
         own.runs = added(own.runs, run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
@@ -611,6 +614,7 @@ def _load_fence(state: State, fence: Fence) -> None:
 
 def _load_calendar(state: State, calendar: Calendar) -> None:
     state.calendars[calendar.name] = calendar
+    state.usage.calendars.add(namespace_of(calendar.name), +1)
     use_calendar(state, (calendar.name, calendar.version), +1)
 
 
@@ -653,6 +657,14 @@ def _load_byte_limits(state: State, limits: ByteLimits) -> None:
     state.byte_limits = limits
 
 
+def _load_request_floor(state: State, row: tuple[str, int]) -> None:
+    state.requests.floors[row[0]] = row[1]
+
+
+def _load_admin_evicted(state: State, sequence: int) -> None:
+    state.access.admin_evicted_sequence = sequence
+
+
 def _load_gate(state: State, gate: ScopeLimits) -> None:
     state.put_gate(gate)
 
@@ -682,6 +694,20 @@ class _Table(NamedTuple):
     load: Callable[[State, Any], None]  # one row
 
 
+def _shelf_table(resource: str, part: str) -> _Table:
+    """The `spared` or `released` runs on the `finished` or `outputs` shelves."""
+
+    def load(state: State, name: str) -> None:
+        own = state.run_indexes[state.runs[name].job]
+        own.was_spared = True
+        shelf = getattr(own.namespace, resource)
+        (shelf.spare if part == "spared" else shelf.release)(name)
+
+    return _Table(
+        f"{part}_{resource}", str, lambda state: runs_in(getattr(state.usage, resource), part), load
+    )
+
+
 # Written after jobs and runs, in this order. Append new sections.
 _TABLES = (
     _Table(
@@ -702,8 +728,8 @@ _TABLES = (
     _Table(
         "access_log",
         AccessEvent,
-        lambda state: chain(state.access.admin_events, state.access.other_events),
-        lambda state, event: state.access.append(event),
+        lambda state: chain(state.access.admin_events, state.access.other_events()),
+        lambda state, event: state.access.append(event, state.schema),
     ),
     _Table(
         "byte_limits",
@@ -728,6 +754,22 @@ _TABLES = (
         tuple[str, int],
         lambda state: state.retention.evicted.items(),
         lambda state, row: state.retention.note_eviction(*row),
+    ),
+    _shelf_table("finished", "spared"),
+    _shelf_table("finished", "released"),
+    _shelf_table("outputs", "spared"),
+    _shelf_table("outputs", "released"),
+    _Table(
+        "request_floors",
+        tuple[str, int],
+        lambda state: state.requests.floors.items(),
+        _load_request_floor,
+    ),
+    _Table(
+        "admin_evicted",
+        int,
+        lambda state: filter(None, [state.access.admin_evicted_sequence]),
+        _load_admin_evicted,
     ),
 )
 

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import Command, EndBackfill, RequestKey
-from tocsin_node.core.model import BulkOperation, WideKind
+from tocsin_node.core.model import BulkOperation, WideKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import backfill as rules
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece
@@ -70,7 +72,7 @@ class Backfills(LeaderLoop):
         if job is None or job.uid > change.id:
             return EndBackfill(_OWN, change.id, cancelled=True)
         room = order.at_once - len(rules.unfinished(state, order.job))
-        room = min(room, state.limits.pending_runs - len(state.waiting))
+        room = min(room, capacity.room(state, shares.PENDING_RUNS, namespace_of(order.job)))
         if room <= 0:
             return None
         step = piece(state, change, room)

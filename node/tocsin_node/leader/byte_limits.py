@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 
 from tocsin_node.core.command import SetByteLimits
 from tocsin_node.core.model import ByteLimits
-from tocsin_node.core.rules.storage import has_excess_output
+from tocsin_node.core.rules.eviction import has_excess_output
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 

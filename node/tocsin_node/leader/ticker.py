@@ -26,6 +26,7 @@ from tocsin_node.core.batch import Fires, MixedFires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import capacity
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
@@ -135,7 +136,7 @@ class Ticker(LeaderLoop):
         overlap policies, and nothing is lost.
         """
         state = self._replica.state
-        room = state.limits.pending_runs - len(state.waiting) - len(self._in_flight)
+        room = capacity.firing_room(state) - len(self._in_flight)
         if room <= 0 and not self._full:
             most = state.limits.pending_runs
             log.warning("scheduling is suspended: the limit of %d pending runs is reached", most)

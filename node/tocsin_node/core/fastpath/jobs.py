@@ -13,13 +13,14 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import CreateJob, CreateJobs, Plan, RequestKey
 from tocsin_node.core.job_traits import has_links
 from tocsin_node.core.model import Job
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import alerts, checks, storage, zones
+from tocsin_node.core.rules import alerts, capacity, checks, zones
 from tocsin_node.core.rules.jobs import CREATED, create_job, known_batch, outcomes
-from tocsin_node.core.store.jobs import add_jobs, count_namespaces
+from tocsin_node.core.store.jobs import add_jobs, by_namespace
 from tocsin_node.core.store.state import State
 
 _NO_REQUEST = RequestKey("", b"")  # of each job: the batch has one for all
@@ -44,12 +45,10 @@ def create_all(state: State, command: CreateJobs) -> bool:
     """Stores the jobs, if that takes no more than this; False: nothing was done."""
     names, count = command.names, len(command.names)
     templates = list(map(state.interner.decoded, command.definitions))
-    if not _has_room(state, names):
+    payloads = _each(command.payloads, count)
+    if not _has_room(state, names, payloads):
         return False
     if any(has_links(spec) or zones.refusal(state, spec) for spec in templates):
-        return False
-    payloads = _each(command.payloads, count)
-    if storage.payload_refusal(state, sum(map(len, payloads))) is not None:
         return False
     index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
     next_times = [state.interner.time(each) for each in command.next_times_ms]
@@ -90,18 +89,21 @@ def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
         yield CreateJob(_NO_REQUEST, name, spec, (), plan)
 
 
-def _has_room(state: State, names: list[str]) -> bool:
+def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
     """Whether all names are free, and no limit is in the way."""
     limits, count = state.limits, len(state.jobs) + len(names)
     if count > limits.jobs or len(set(names)) < len(names):
         return False
+    added_bytes = sum(map(len, payloads))
+    if added_bytes and 0 < state.byte_limits.payloads < state.usage.payload_bytes + added_bytes:
+        return False
     # A job that was deleted in this very entry has the uid that a new one of its name would get.
     if not (state.jobs.keys().isdisjoint(names) and state.changed_jobs.keys().isdisjoint(names)):
         return False
-    return (count <= limits.jobs_per_namespace and not state.access.namespaces) or all(
-        state.jobs_by_namespace[namespace] + more
-        <= state.access.job_limit(namespace, limits.jobs_per_namespace)
-        for namespace, more in count_namespaces(names).items()
+    return (count <= limits.jobs_per_namespace and not state.access.namespaces) or not any(
+        capacity.refusal(state, shares.JOBS, namespace, len(own))
+        or capacity.refusal(state, shares.PAYLOADS, namespace, sum(map(len, own)))
+        for namespace, own in by_namespace(names, payloads).items()
     )
 
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.access import NamespacePolicy, Principal, Token
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
@@ -37,7 +38,7 @@ def enable_auth(state: State, command: EnableAuth) -> Result:
 
 def apply_access(state: State, command: ApplyAccess) -> Result:
     """Yields a description of each change; a repeat yields None."""
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return known
     if (rejected := cannot_apply(state, command)) is not None:
         return rejected
@@ -86,25 +87,35 @@ def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]
     for wanted in command.namespaces:
         old, new = access.policy(wanted.name), wanted
         if command.merge:
-            new = NamespacePolicy(
-                old.name,
-                _union(old.queues, new.queues),
-                _union(old.fence_prefixes, new.fence_prefixes),
-                new.max_jobs or old.max_jobs,
-                new.max_pending_runs or old.max_pending_runs,
-            )
+            new = _merged(old, wanted)
         if new != old:
-            parts = [f"queues {_listed(new.queues)}"]
-            if new.fence_prefixes:
-                parts.append(f"fence prefixes {_listed(new.fence_prefixes)}")
-            if new.max_jobs:
-                parts.append(f"at most {new.max_jobs} jobs")
-            if new.max_pending_runs:
-                parts.append(f"at most {new.max_pending_runs} pending runs")
-            yield Change(f"namespace {new.name}: {'; '.join(parts)}", new)
+            yield Change(f"namespace {new.name}: {'; '.join(_settings(new))}", new)
     if command.prune:
         for name in sorted(access.namespaces.keys() - {each.name for each in command.namespaces}):
             yield Change(f"namespace {name}: policy removed", access.namespaces[name], removed=True)
+
+
+def _merged(old: NamespacePolicy, new: NamespacePolicy) -> NamespacePolicy:
+    """The grants of both, and the old value of each setting that the new policy leaves unset."""
+    quotas = [each.quota for each in shares.RESOURCES if each.quota]
+    return replace(
+        old,
+        queues=_union(old.queues, new.queues),
+        fence_prefixes=_union(old.fence_prefixes, new.fence_prefixes),
+        max_priority=old.max_priority if new.max_priority is None else new.max_priority,
+        **{quota: getattr(new, quota) or getattr(old, quota) for quota in quotas},
+    )
+
+
+def _settings(policy: NamespacePolicy) -> Iterator[str]:
+    yield f"queues {_listed(policy.queues)}"
+    if policy.fence_prefixes:
+        yield f"fence prefixes {_listed(policy.fence_prefixes)}"
+    for resource in shares.RESOURCES:
+        if resource.quota and (most := getattr(policy, resource.quota)):
+            yield f"at most {resource.amount(most)}"
+    if policy.max_priority is not None:
+        yield f"priority at most {policy.max_priority}"
 
 
 def _principal_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:

@@ -37,7 +37,8 @@ def apply_as(
                     actor.action,
                     target,
                     administrative,
-                )
+                ),
+                state.schema,
             )
     return result
 

@@ -17,6 +17,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import BackfillRuns, BeginBackfill, EndBackfill, EndWide
 from tocsin_node.core.model import (
     BulkOperation,
@@ -32,13 +33,12 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, checks, runs
+from tocsin_node.core.rules import bulk, capacity, checks, runs
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-BACKFILLS_MAX = 100  # that go on at once, in the cluster
 AT_ONCE_MAX = 100  # runs of one backfill that are not over, and of one entry
 REASON = "backfill"  # why the ledger says RUN of what was missed or skipped before
 _NONE = "."  # no request id is that
@@ -116,11 +116,8 @@ def cannot_begin(state: State, command: BeginBackfill) -> Rejected | None:
             f"{busy.total} runs; wait for it or cancel it",
             {"job": job.name, "change": str(busy.id)},
         )
-    going_on = sum(each.kind is WideKind.BACKFILL for each in state.wide_active.values())
-    if going_on >= BACKFILLS_MAX:
-        return Rejected(
-            Reason.QUOTA_EXCEEDED, f"the limit of {BACKFILLS_MAX} active backfills is reached"
-        )
+    if (refused := capacity.refusal(state, shares.BACKFILLS, job.name)) is not None:
+        return refused
     if command.to_ms > job.mark_time_ms:
         return Rejected(
             Reason.NOT_DUE, f"job {job.name} is scheduled only up to {job.mark_time_ms} ms"
@@ -146,9 +143,8 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
         return Rejected(
             Reason.BLOCKED, f"backfill {change.id} already has {order.at_once} active runs"
         )
-    if len(state.waiting) + len(times) > state.limits.pending_runs:
-        message = f"the limit of {state.limits.pending_runs} pending runs is reached"
-        return Rejected(Reason.QUOTA_EXCEEDED, message)
+    if refused := capacity.limit_refusal(state, shares.PENDING_RUNS, job.name, len(times)):
+        return refused
     if not order.again and _divided(state, job.name, command) is None:
         return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} was changed concurrently")
     return None
@@ -215,7 +211,7 @@ def run_of(state: State, job: Job, order: Order, time_ms: int) -> Run:
 
 
 def begin_backfill(state: State, command: BeginBackfill) -> Result:
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known
     if (refused := cannot_begin(state, command)) is not None:
         return refused

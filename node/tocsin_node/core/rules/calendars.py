@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import DeleteCalendar, SetCalendar
 from tocsin_node.core.model import Calendar, JobSpec, WideKind
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, checks, zones
+from tocsin_node.core.rules import bulk, capacity, checks, zones
 from tocsin_node.core.store.history import drop_calendar, put_calendar
 from tocsin_node.core.store.state import State
 
-CALENDARS_MAX = 10_000  # in the cluster
 EXCLUDED = "excluded"  # why the ledger says SKIPPED of what a calendar excludes
 
 
@@ -38,7 +38,9 @@ def not_found(name: str) -> Rejected:
 
 def set_calendar(state: State, command: SetCalendar) -> Result:
     """Stores a calendar. The answer is the calendar as it is then."""
-    if (known := checks.known_request(state, command.request, state.calendars)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.calendars, command.name)
+    ) is not None:
         return known
     if (refused := set_refusal(state, command)) is not None:
         return refused
@@ -66,10 +68,8 @@ def set_refusal(state: State, command: SetCalendar) -> Rejected | None:
     old = state.calendars.get(command.name)
     if (old.version if old is not None else 0) != command.version:
         return Rejected(Reason.STALE_PLAN, f"calendar {command.name} was changed concurrently")
-    if old is None and len(state.calendars) >= CALENDARS_MAX:
-        return Rejected(
-            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {CALENDARS_MAX} calendars"
-        )
+    if old is None and (refused := capacity.refusal(state, shares.CALENDARS, command.name)):
+        return refused
     if (busy := bulk.going_on(state, WideKind.CALENDAR, command.name)) is not None:
         return Rejected(
             Reason.WIDE_CHANGE_IN_PROGRESS,
@@ -81,7 +81,7 @@ def set_refusal(state: State, command: SetCalendar) -> Rejected | None:
 
 
 def delete_calendar(state: State, command: DeleteCalendar) -> Result:
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known
     if (refused := delete_refusal(state, command)) is not None:
         return refused

@@ -13,22 +13,28 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
 
-def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Result | None:
+def known_request(
+    state: State, key: RequestKey, subjects: dict[str, Any], name: str | None = None
+) -> Result | None:
     """The answer to a request that was accepted before: its subject as it is now.
 
     One that was first sent at a time of which requests have been forgotten is refused: it may be
     one of them, and must not be done again.
+
+    Args:
+        name: what the request is about, to find its floor; see `Requests.floor_of`.
     """
     if not key.id:  # one of many jobs, under the request of all
         return None
     known = state.requests.find(key)
     if known is None:
-        if 0 < key.sent_time_ms <= state.requests.floor_ms:
+        floor_ms = state.requests.floor_of(key, name)
+        if 0 < key.sent_time_ms <= floor_ms:
             return Rejected(
                 Reason.REQUEST_EXPIRED,
                 f"request {key.id} is too old to be recognized as a repeat; check whether it took "
                 "effect, and if not, resend it with a new id",
-                {"floor_time_ms": str(state.requests.floor_ms)},
+                {"floor_time_ms": str(floor_ms)},
             )
         return None
     if known.digest != key.digest:
@@ -43,7 +49,7 @@ def known_request(state: State, key: RequestKey, subjects: dict[str, Any]) -> Re
 def remember(state: State, key: RequestKey, subject: str) -> None:
     if key.id:
         request = Request(key.digest, subject, state.index, state.time_ms)
-        state.requests.remember(state.requests.id_of(key), request, state.limits, state.time_ms)
+        state.requests.remember(state.requests.id_of(key), request, state.limits, state.schema)
 
 
 def stale(job: Job) -> Rejected:

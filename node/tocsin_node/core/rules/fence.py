@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import Fence
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.store.state import State
 
 
@@ -26,11 +28,9 @@ def advance(state: State, command: AdvanceFence) -> Result:
     if (refused := refusal(state, command)) is not None:
         return refused
     fence = state.fence(command.resource)
-    if command.resource not in state.fences and len(state.fences) >= state.limits.fences:
-        most = state.limits.fences
-        return Rejected(
-            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {most} fences"
-        )
+    added = 0 if command.resource in state.fences else 1
+    if (refused := capacity.refusal(state, shares.FENCES, command.run, added)) is not None:
+        return refused
     end_time_ms = state.time_ms + command.ttl_ms
     if fence is not None and fence.token == command.token:
         raised = replace(fence, end_time_ms=max(fence.end_time_ms, end_time_ms))

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.command import (
     ApplyJobs,
     CancelDeleted,
@@ -32,7 +33,6 @@ from tocsin_node.core.model import (
     Origin,
     WideKind,
     first_stage,
-    namespace_of,
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -40,12 +40,12 @@ from tocsin_node.core.rules import (
     alerts,
     bulk,
     calendars,
+    capacity,
     checks,
     dependants,
     notifications,
     occurrences,
     runs,
-    storage,
     zones,
 )
 from tocsin_node.core.store.history import begin_ledger, end_version
@@ -59,7 +59,9 @@ DELETED_RUNS_MAX = 100  # that the entry of a deletion cancels; the leader goes 
 
 
 def create_job(state: State, command: CreateJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.jobs, command.name)
+    ) is not None:
         return known
     if (refused := cannot_create(state, command)) is not None:
         return refused
@@ -104,24 +106,16 @@ def cannot_create(state: State, command: CreateJob) -> Rejected | None:
             "expires"
         )
         return Rejected(Reason.JOB_HAS_ACTIVE_RUNS, f"job {command.name} was deleted, but {why}")
-    if len(state.jobs) >= state.limits.jobs:
-        return Rejected(
-            Reason.QUOTA_EXCEEDED, f"the cluster has reached its limit of {state.limits.jobs} jobs"
-        )
-    namespace = namespace_of(command.name)
-    most = state.access.job_limit(namespace, state.limits.jobs_per_namespace)
-    if state.jobs_by_namespace[namespace] >= most:
-        return Rejected(
-            Reason.QUOTA_EXCEEDED, f"namespace {namespace} has reached its limit of {most} jobs"
-        )
+    if (refused := capacity.refusal(state, shares.JOBS, command.name)) is not None:
+        return refused
     if (refused := dependants.refusal(state, command.name, command.spec, None)) is not None:
         return refused
     if (refused := notifications.refusal(state, command.name, command.spec)) is not None:
         return refused
     if (refused := calendars.refusal(state, command.spec)) is not None:
         return refused
-    return zones.refusal(state, command.spec) or storage.payload_refusal(
-        state, len(command.spec.payload)
+    return zones.refusal(state, command.spec) or capacity.refusal(
+        state, shares.PAYLOADS, command.name, len(command.spec.payload)
     )
 
 
@@ -134,7 +128,9 @@ def _first_decided_ms(command: CreateJob) -> int:
 
 
 def update_job(state: State, command: UpdateJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.jobs, command.name)
+    ) is not None:
         return known
     job = state.job(command.name)
     if job is None:
@@ -150,7 +146,7 @@ def update_job(state: State, command: UpdateJob) -> Result:
     if (refused := zones.refusal(state, command.spec)) is not None:
         return refused
     added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
-    if (refused := storage.payload_refusal(state, added_bytes)) is not None:
+    if (refused := capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)) is not None:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
     switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
@@ -181,7 +177,7 @@ def _apply_job(state: State, item: CreateJob | UpdateJob) -> Result:
 
 def known_batch(state: State, key: RequestKey) -> Result | None:
     """As `checks.known_request`, of many jobs: what became of each."""
-    known = checks.known_request(state, key, {})
+    known = checks.known_request(state, key, {}, "")
     if known is None or isinstance(known, Rejected):
         return known
     return Applied(state.requests[state.requests.id_of(key)].subject, repeated=True)
@@ -207,7 +203,9 @@ def outcome_mark(result: Result | str) -> str:
 
 
 def delete_job(state: State, command: DeleteJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.jobs, command.name)
+    ) is not None:
         return known
     if (refused := cannot_delete(state, command)) is not None:
         return refused
@@ -244,7 +242,9 @@ def _unfinished(state: State, job: Job) -> Iterator[str]:
 
 
 def pause_job(state: State, command: PauseJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.jobs, command.name)
+    ) is not None:
         return known
     job = state.job(command.name)
     if job is None:
@@ -259,7 +259,9 @@ def pause_job(state: State, command: PauseJob) -> Result:
 
 
 def resume_job(state: State, command: ResumeJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.jobs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.jobs, command.name)
+    ) is not None:
         return known
     job = state.job(command.name)
     if job is None:
@@ -336,7 +338,9 @@ def _not_held(job: Job) -> Rejected:
 
 
 def trigger_job(state: State, command: TriggerJob) -> Result:
-    if (known := checks.known_request(state, command.request, state.runs)) is not None:
+    if (
+        known := checks.known_request(state, command.request, state.runs, command.name)
+    ) is not None:
         return known
     if (refused := cannot_trigger(state, command)) is not None:
         return refused
@@ -367,17 +371,10 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
-    if quota := state.reached_quota(command.name):
-        return Rejected(
-            Reason.QUOTA_EXCEEDED,
-            f"namespace {namespace_of(command.name)} has reached its limit of {quota} pending runs",
-        )
-    if len(state.waiting) >= state.limits.pending_runs:
-        return Rejected(
-            Reason.QUOTA_EXCEEDED,
-            f"the limit of {state.limits.pending_runs} pending runs is reached",
-        )
-    return storage.payload_refusal(state, len(command.payload)) if command.payload else None
+    refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
+    if refused is None and command.payload:
+        return capacity.refusal(state, shares.PAYLOADS, command.name, len(command.payload))
+    return refused
 
 
 def cancel_deleted(state: State, command: CancelDeleted) -> Result:

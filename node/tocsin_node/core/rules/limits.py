@@ -160,7 +160,7 @@ def _waits(run: Run, scope: Scope, why: str) -> Rejected:
 
 def set_gate(state: State, command: SetGate) -> Result:
     scope = (command.kind, command.name)
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known if isinstance(known, Rejected) else Applied(state.gates.get(scope), True)
     if (refused := cannot_set_gate(state, command)) is not None:
         return refused
@@ -188,7 +188,7 @@ def set_gate(state: State, command: SetGate) -> Result:
 
 def pause_gate(state: State, command: PauseGate) -> Result:
     scope = (command.kind, command.name)
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known if isinstance(known, Rejected) else Applied(state.gates.get(scope), True)
     if (refused := cannot_set_gate(state, command)) is not None:
         return refused
@@ -201,7 +201,7 @@ def pause_gate(state: State, command: PauseGate) -> Result:
 
 
 def delete_gate(state: State, command: DeleteGate) -> Result:
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known
     if (refused := cannot_delete_gate(state, command)) is not None:
         return refused

@@ -11,6 +11,7 @@ Costs one test per ended run while there is no subscription.
 
 from __future__ import annotations
 
+from tocsin_node.core import shares
 from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
@@ -26,11 +27,13 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 SUBSCRIPTIONS_MAX = 100  # that watch one job, or one namespace: each event makes that many runs
 WAITING_MAX = 1_000  # runs of one subscription that have not ended
+RESERVED = 100  # of those, how many ignore the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # of an error's message that an event carries
 
 _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
@@ -90,10 +93,17 @@ def alert_cleared(state: State, run: Run) -> None:
     _tell(state, EventKind.ALERT_CLEARED, run)
 
 
-def _has_room(state: State, name: str) -> bool:
-    """Whether a subscription can be told of one more event."""
+def _has_room(state: State, name: str, event: Event) -> bool:
+    """Whether a subscription may get one more run.
+
+    From schema 6 it has room of its own while pending runs are full, and all of it for alerts.
+    """
     unfinished = len(state.pending.get(name, ())) + len(state.active.get(name, ()))
-    return unfinished < WAITING_MAX and len(state.waiting) < state.limits.pending_runs
+    if unfinished >= WAITING_MAX:
+        return False
+    if state.schema >= 6 and (unfinished < RESERVED or event.kind is EventKind.ALERT_RAISED):
+        return True
+    return capacity.room(state, shares.PENDING_RUNS, namespace_of(name)) > 0
 
 
 def _watched(state: State, name: str) -> Job | None:
@@ -133,7 +143,7 @@ def _make(state: State, event: Event) -> None:
         assert notify is not None, f"{name} is among the subscriptions and is none"
         if event.kind not in notify.events or job.paused:
             continue
-        if not _has_room(state, name):
+        if not _has_room(state, name, event):
             before = state.dropped_events.get(name)
             count = 1 if before is None else before.count + 1
             state.put_dropped(Dropped(name, count, state.time_ms, state.index))

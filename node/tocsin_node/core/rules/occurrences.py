@@ -8,6 +8,7 @@ time is written to the job's ledger once.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 
 import msgspec
 from msgspec.structs import replace
@@ -28,7 +29,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, checks, runs
+from tocsin_node.core.rules import bulk, calendars, capacity, checks, runs
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex, added
@@ -217,12 +218,12 @@ def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
     policy = job.template.overlap
-    if policy is _ALLOW:
+    if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and len(own.pending) < QUEUE_ALL_MAX):
+        if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
+            return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
         return ""
     if policy is Overlap.SKIP:
         return None
-    if policy is Overlap.QUEUE_ALL and len(own.pending) < QUEUE_ALL_MAX:
-        return ""
     if (covering := _covering(state, job, own)) is not None:
         return covering
     if policy is Overlap.CANCEL_RUNNING:
@@ -242,13 +243,16 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
     )
 
 
-def _covering(state: State, job: Job, own: RunIndex) -> str | None:
+def _covering(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
     """The newest waiting run that may stand for a further occurrence of its job.
 
     Never one that was triggered, or that may have begun. And not one that an older definition made
     to be executed otherwise: what the present one asks for would be done as the old one says.
+
+    Args:
+        most: look only at this many of the runs that were queued last.
     """
-    newest_first: Iterable[str] = reversed(own.scheduled)
+    newest_first: Iterable[str] = islice(reversed(own.scheduled), most)
     if own.shuffled:
         newest_first = sorted(newest_first, key=lambda name: _place(state, name), reverse=True)
     for name in newest_first:

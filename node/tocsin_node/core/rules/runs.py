@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from tocsin_node.core import shares
 from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.command import (
     NOTIFY_SCHEMA,
@@ -41,7 +42,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import alerts, checks, dependants, limits, notifications, storage
+from tocsin_node.core.rules import alerts, capacity, checks, dependants, limits, notifications
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
@@ -57,7 +58,6 @@ from tocsin_node.core.store.runs import (
     put_run,
     release_version,
     retain,
-    retire_run,
 )
 from tocsin_node.core.store.state import State
 
@@ -188,11 +188,11 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
             after, previous = known
             has_bytes = bool(details or before.attempts or before.checkpoint)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
-        if has_bytes:
-            state.usage.change_run(run, ended)
-        elif output:
-            state.usage.add_output(run.name, state.index, len(output))
         own = state.run_indexes[run.job]
+        if has_bytes:
+            state.usage.change_run(own.namespace.outputs, run, ended)
+        elif output:
+            state.usage.add_output(own.namespace.outputs, run.name, state.index, len(output))
         leave_leased(state, own, run)
         enter_done(state, own, ended)
         _after_end(state, ended, own)
@@ -305,7 +305,8 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
         return Rejected(
             Reason.QUOTA_EXCEEDED, f"the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"
         )
-    if refused := storage.checkpoint_refusal(state, len(command.data) - len(run.checkpoint)):
+    added_bytes = len(command.data) - len(run.checkpoint)
+    if refused := capacity.refusal(state, shares.CHECKPOINTS, run.name, added_bytes):
         return refused
     run = changed(run, checkpoint=command.data, revision=state.index)
     put_run(state, run)
@@ -313,7 +314,7 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
 
 
 def cancel_runs(state: State, command: CancelRuns) -> Result:
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return _same_refusals(state, command.request, known)
     refusals: list[Reason | None] = []
     for name in command.names:
@@ -334,7 +335,7 @@ def cannot_cancel(state: State, name: str) -> Reason | None:
 
 
 def retry_runs(state: State, command: RetryRuns) -> Result:
-    if (known := checks.known_request(state, command.request, {})) is not None:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return _same_refusals(state, command.request, known)
     refusals: list[Reason | None] = []
     for name in command.names:
@@ -368,7 +369,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
     request_id = state.requests.id_of(command.request)
     known = state.requests.get(request_id)
     if known is None or known.digest != command.request.digest:
-        if (refused := checks.known_request(state, command.request, {})) is not None:
+        if (refused := checks.known_request(state, command.request, {}, "")) is not None:
             return refused
         known = Request(command.request.digest, "", state.index, state.time_ms)
     swept = Sweep.read(known.subject)
@@ -381,7 +382,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif len(state.waiting) < state.limits.pending_runs and not state.reached_quota(name):
+        elif capacity.refusal(state, shares.PENDING_RUNS, name) is None:
             _requeue(state, run, command.current_definition)
         else:
             continue
@@ -393,7 +394,7 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
     if request_id in state.requests:
         state.requests[request_id] = request  # it keeps its age
     else:
-        state.requests.remember(request_id, request, state.limits, state.time_ms)
+        state.requests.remember(request_id, request, state.limits, state.schema)
     return Applied(swept)
 
 
@@ -422,7 +423,7 @@ def cannot_retry(state: State, name: str) -> Reason | None:
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
-    if len(state.waiting) >= state.limits.pending_runs or state.reached_quota(name):
+    if capacity.refusal(state, shares.PENDING_RUNS, name) is not None:
         return Reason.QUOTA_EXCEEDED
     return None
 
@@ -492,26 +493,6 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:
         drop_if_gone(state, run.job)
-
-
-def retain_all(state: State) -> None:
-    """Drops the runs that ended first, while there are too many or they are too old.
-
-    What the entry may not drop any more goes with the next one, whatever that is.
-    """
-    finished, bounds = state.finished, state.limits
-    oldest_ms = state.time_ms - bounds.run_retention_ms
-
-    def goes(name: str) -> bool:
-        ended_ms = state.runs[name].end_time_ms or 0
-        return len(finished) > bounds.finished_runs or ended_ms < oldest_ms
-
-    # Most entries drop none, and then one name is all that is looked at.
-    while finished and state.run_drops_left > 0 and goes(finished.oldest(1)[0]):
-        for name in finished.oldest(state.run_drops_left):
-            if not goes(name):
-                return
-            retire_run(state, name)
 
 
 def history_step(state: State, job: str) -> list[str]:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections import deque
+import heapq
+from collections.abc import Iterator
+from operator import attrgetter
 
 from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
+from tocsin_node.core.store.access_log import EventLog
 
-EVENTS_MAX = 100_000  # in each of the two logs
+EVENTS_MAX = 100_000  # in each part of the access log
 
 
 class Access:
@@ -18,9 +21,11 @@ class Access:
         self.principals: dict[str, Principal] = {}
         self.tokens: dict[str, Token] = {}  # by id, oldest first
         self.namespaces: dict[str, NamespacePolicy] = {}
-        # Separate, so that a flood of triggers cannot evict changes to access or membership.
-        self.admin_events: deque[AccessEvent] = deque(maxlen=EVENTS_MAX)
-        self.other_events: deque[AccessEvent] = deque(maxlen=EVENTS_MAX)
+        # The parts of the log are separate, so that triggers cannot evict other changes.
+        self.admin_events = EventLog()
+        self.definition_events = EventLog()
+        self.run_events = EventLog()
+        self.admin_evicted_sequence = 0  # of the newest evicted admin event, from schema 6
         self.last_sequence = 0
         self.changed_index = 0  # of the last entry that may have reduced a caller's access; local
 
@@ -33,9 +38,12 @@ class Access:
         """Whether the namespace of a job or run lacks the grant of a queue."""
         return self.enabled and queue not in self.policy(namespace_of(name)).queues
 
-    def job_limit(self, namespace: str, configured: int) -> int:
-        """The lower of a namespace's quota and the limit that applies to every namespace."""
-        return min(self.policy(namespace).max_jobs or configured, configured)
+    def capped_priority(self, namespace: str, priority: int) -> int:
+        """A job's priority after the cap of its namespace."""
+        policy = self.namespaces.get(namespace)
+        if policy is None or policy.max_priority is None:
+            return priority
+        return min(priority, policy.max_priority)
 
     def put(self, record: Principal | Token | NamespacePolicy) -> None:
         if isinstance(record, Principal):
@@ -45,9 +53,27 @@ class Access:
         else:
             self.namespaces[record.name] = record
 
-    def append(self, event: AccessEvent) -> None:
-        (self.admin_events if event.administrative else self.other_events).append(event)
+    def append(self, event: AccessEvent, schema: int) -> None:
+        """Adds an event to its part of the log, and evicts one if that part is full."""
+        definitions, runs = self.definition_events, self.run_events
+        if event.administrative:
+            if self.admin_events.count >= EVENTS_MAX:
+                evicted = self.admin_events.evict_oldest()
+                self.admin_evicted_sequence = evicted.sequence if schema >= 6 else 0
+            log = self.admin_events
+        else:
+            log = runs if event.target.count("/") > 1 else definitions  # namespace/job/run
+            if schema < 6 and definitions.count + runs.count >= EVENTS_MAX:
+                filled = [each for each in (definitions, runs) if each.count]
+                min(filled, key=lambda each: next(iter(each)).sequence).evict_oldest()
+            elif log.count >= EVENTS_MAX:
+                log.evict_from_largest()
+        log.append(event)
         self.last_sequence = max(self.last_sequence, event.sequence)
+
+    def other_events(self) -> Iterator[AccessEvent]:
+        """The events that are not administrative, oldest first."""
+        return heapq.merge(self.definition_events, self.run_events, key=attrgetter("sequence"))
 
 
 def missing_grant(queue: str, name: str) -> str:

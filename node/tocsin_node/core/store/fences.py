@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import heapq
 
-from tocsin_node.core.model import Fence
+from tocsin_node.core.model import Fence, namespace_of
+from tocsin_node.core.shares import Holdings
 
 FENCES_DROPPED_MAX = 500  # per entry
 FENCE_ENDS_SPARE = 1_000  # ends that were put off, before they are swept out
@@ -13,9 +14,10 @@ FENCE_ENDS_SPARE = 1_000  # ends that were put off, before they are swept out
 class Fences(dict[str, Fence]):
     """Fences by resource, including expired ones not yet dropped. Write only with `put`."""
 
-    __slots__ = ("_drops_left", "_ends")
+    __slots__ = ("_drops_left", "_ends", "held")
 
     def __init__(self) -> None:
+        self.held = Holdings()  # by the namespace of the run that last advanced each
         self._drops_left = 0
         self._ends: list[tuple[int, str]] = []  # heap; may hold outdated expiry times
 
@@ -25,6 +27,9 @@ class Fences(dict[str, Fence]):
     def put(self, fence: Fence) -> None:
         old = self.get(fence.resource)
         self[fence.resource] = fence
+        self.held.add(namespace_of(fence.run), +1)
+        if old is not None:
+            self.held.add(namespace_of(old.run), -1)
         if old is not None and old.end_time_ms == fence.end_time_ms:
             return
         heapq.heappush(self._ends, (fence.end_time_ms, fence.resource))
@@ -44,4 +49,5 @@ class Fences(dict[str, Fence]):
             fence = self.get(resource)
             if fence is not None and fence.end_time_ms == end_time_ms:
                 del self[resource]
+                self.held.add(namespace_of(fence.run), -1)
                 self._drops_left -= 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span
+from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span, namespace_of
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -116,7 +116,7 @@ def keep_version(state: State, job: Job) -> None:
             uses += own.ledger.versions().count(job.version)
     if uses:
         state.versions[job.name, job.version] = PastVersion(job.spec, uses)
-        state.usage.payload_bytes += len(job.payload)
+        state.usage.payloads.add(namespace_of(job.name), len(job.payload))
     else:
         use_calendars(state, job.template, -1)
 
@@ -129,7 +129,7 @@ def leave_version(state: State, job: Job, version: int) -> None:
     past.uses -= 1
     if not past.uses:
         del state.versions[job.name, version]
-        state.usage.payload_bytes -= len(past.spec.payload)
+        state.usage.payloads.add(namespace_of(job.name), -len(past.spec.payload))
         use_calendars(state, past.spec, -1)
 
 
@@ -140,11 +140,14 @@ def put_calendar(state: State, calendar: Calendar) -> None:
     use_calendar(state, (calendar.name, calendar.version), +1)
     if before is not None:
         use_calendar(state, (before.name, before.version), -1)
+    else:
+        state.usage.calendars.add(namespace_of(calendar.name), +1)
     state.changed_calendars[calendar.name] = None
 
 
 def drop_calendar(state: State, name: str) -> None:
     calendar = state.calendars.pop(name)
+    state.usage.calendars.add(namespace_of(name), -1)
     use_calendar(state, (name, calendar.version), -1)
     state.changed_calendars[name] = None
 

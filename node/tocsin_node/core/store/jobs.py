@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Hashable
 from typing import TypeVar
 
@@ -21,7 +21,8 @@ def put_job(state: State, job: Job) -> None:
     if before is None:
         add_jobs(state, [job.name], [job])
     else:
-        state.usage.payload_bytes += len(job.payload) - len(before.payload)
+        if added_bytes := len(job.payload) - len(before.payload):
+            state.usage.payloads.add(namespace_of(job.name), added_bytes)
         changed = before.template is not job.template or before.deleted != job.deleted
         moved = before.due_time_ms != job.due_time_ms or before.paused != job.paused
         if changed:
@@ -50,9 +51,10 @@ def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
     """Stores and indexes new jobs."""
     state.has_edits = True
     state.jobs.update(zip(names, jobs, strict=True))
-    state.jobs_by_namespace.update(count_namespaces(names))
+    for namespace, payloads in by_namespace(names, [job.payload for job in jobs]).items():
+        state.jobs_by_namespace.add(namespace, len(payloads))
+        state.usage.payloads.add(namespace, sum(map(len, payloads)))
     state.due.add_all(jobs)
-    state.usage.payload_bytes += sum([len(job.payload) for job in jobs])
     for job in jobs:
         template = job.template
         if template.concurrency_key:
@@ -71,10 +73,10 @@ def drop_job(state: State, name: str) -> None:
     state.alerts.clear(name)
     state.tombstones.pop(name, None)
     _index_after(state, job, None)
-    state.jobs_by_namespace[namespace_of(name)] -= 1
+    state.jobs_by_namespace.add(namespace_of(name), -1)
     state.due.leave(job)
     unindex_key(state, job)
-    state.usage.payload_bytes -= len(job.payload)
+    state.usage.payloads.add(namespace_of(name), -len(job.payload))
     if (own := state.run_indexes.pop(name, None)) is not None:
         own.namespace.references -= 1
         for version in own.ledger.versions() if own.ledger else ():
@@ -105,12 +107,14 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
         state.failing.clear()  # nobody keeps it from now on
 
 
-def count_namespaces(names: list[str]) -> Counter[str]:
-    """How many of the names, of which there is one at least, each namespace has."""
-    first, last = min(names), max(names)
-    if (namespace := namespace_of(first)) == namespace_of(last):
-        return Counter({namespace: len(names)})  # so has every name between these two
-    return Counter(map(namespace_of, names))
+def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[bytes]]:
+    """Groups the payloads of one or more jobs by namespace."""
+    if (namespace := namespace_of(min(names))) == namespace_of(max(names)):
+        return {namespace: payloads}  # every name between these two has it too
+    grouped = defaultdict(list)
+    for name, payload in zip(names, payloads, strict=True):
+        grouped[name.partition("/")[0]].append(payload)
+    return grouped
 
 
 def _watched_by(job: Job) -> tuple[str, ...]:

@@ -1,28 +1,48 @@
-"""Remembers accepted requests, so that a repeated request is applied only once."""
+"""Remembers accepted requests, so that a repeated request is applied only once.
+
+A request's owner is the scope of its id. Without authentication ids have no scope, and the owner is
+the namespace of the request's subject, or "" if it has none.
+"""
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator
+from itertools import islice
 
 from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import Limits, Request
 from tocsin_node.core.store.large_dict import keep_hashes
+from tocsin_node.core.store.ranking import Holder, Ranking
+from tocsin_node.core.store.shelves import front_size
 
 REQUESTS_DROPPED_MAX = 1_000  # per entry, beyond as many as the entry adds
+FLOORS_MAX = 20_000  # beyond this, the oldest floor of an owner becomes everybody's
+
+_UNSCOPED = "*"  # in `floors`: the highest floor of all ids without a scope
+
+
+class _Owner(Holder):
+    __slots__ = ("ids",)
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.ids: deque[str] = deque()  # oldest first
 
 
 class Requests(dict[str, Request]):
     """Accepted requests by id, oldest first. Add new ones only with `remember` or `load`."""
 
-    __slots__ = ("_drops_left", "_ids", "floor_ms")
+    __slots__ = ("_drops_left", "_front", "_on_names", "floor_ms", "floors", "owners")
 
     def __init__(self, on_names: Callable[[Collection[str]], None]) -> None:
         keep_hashes(self)
-        self.floor_ms = 0  # every request accepted after it is known
+        self.floor_ms = 0  # for every owner; see `floor_of`
+        self.floors: OrderedDict[str, int] = OrderedDict()  # by owner, last raised last
+        self.owners: Ranking[_Owner] = Ranking()
         self._drops_left = 0
-        self._ids: deque[str] = deque()  # oldest first
-        on_names(self._ids)
+        self._front: OrderedDict[str, None] = OrderedDict()  # some of the oldest ids
+        self._on_names = on_names
 
     def id_of(self, key: RequestKey) -> str:
         """The stored id of a request. One accepted before auth was enabled has no scope."""
@@ -36,27 +56,81 @@ class Requests(dict[str, Request]):
     def find(self, key: RequestKey) -> Request | None:
         return self.get(self.id_of(key))
 
+    def floor_of(self, key: RequestKey, subject: str | None) -> int:
+        """The time after which this request, if it was accepted, is still known.
+
+        Args:
+            subject: a name with the same namespace as the request's subject, or "" if that has
+                none. None if the caller cannot tell.
+        """
+        floors = self.floors
+        if not floors:
+            return self.floor_ms
+        if key.scope or subject is None:
+            return max(self.floor_ms, floors.get(key.scope, 0), floors.get(_UNSCOPED, 0))
+        return max(self.floor_ms, floors.get(_prefix(subject), 0))
+
     def begin_entry(self) -> None:
         self._drops_left = REQUESTS_DROPPED_MAX
 
-    def remember(self, request_id: str, request: Request, limits: Limits, now_ms: int) -> None:
-        """Keeps a request's answer, and forgets those that are too old or too many.
-
-        Of very many, some: the oldest go first, and the floor is at the last that has gone.
-        """
-        self[request_id] = request
-        self._ids.append(request_id)
+    def remember(self, request_id: str, request: Request, limits: Limits, schema: int) -> None:
+        """Keeps a new request's answer, and forgets some of those that are too old or too many."""
+        self._add(request_id, request)
         self._drops_left += 1
-        oldest_ms = now_ms - limits.request_retention_ms
-        while self._ids and self._drops_left > 0:
-            first = self[self._ids[0]]
-            if len(self) <= limits.request_ids and first.time_ms >= oldest_ms:
+        oldest_ms = request.time_ms - limits.request_retention_ms
+        while self and self._drops_left > 0:
+            first, too_many = self._oldest(), len(self) > limits.request_ids
+            if self[first].time_ms < oldest_ms or (too_many and schema < 6):
+                self.floor_ms = max(self.floor_ms, self._drop(first))
+            elif too_many:
+                self._evict(self.owners.largest())
+            else:
                 break
-            del self[self._ids.popleft()]
-            self._drops_left -= 1
-            self.floor_ms = max(self.floor_ms, first.time_ms)
 
     def load(self, ids: list[str], requests: Iterator[Request]) -> None:
         """Appends requests from a snapshot, without dropping any."""
-        self.update(zip(ids, requests, strict=True))
-        self._ids.extend(ids)
+        for request_id, request in zip(ids, requests, strict=True):
+            self._add(request_id, request)
+
+    def _add(self, request_id: str, request: Request) -> None:
+        self[request_id] = request
+        name = _prefix(request_id) or _prefix(request.subject)
+        owner = self.owners.get(name)
+        if owner is None:
+            owner = self.owners[name] = _Owner(name)
+            self._on_names(owner.ids)
+        owner.ids.append(request_id)
+        owner.held += 1
+        if owner.held > owner.rank:
+            self.owners.grew(owner)
+
+    def _oldest(self) -> str:
+        if not self._front:
+            self._front = OrderedDict.fromkeys(islice(self, front_size(len(self))))
+        return next(iter(self._front))
+
+    def _evict(self, owner: _Owner) -> None:
+        request_id = owner.ids[0]
+        time_ms = self._drop(request_id)
+        for name in (owner.name,) if _prefix(request_id) else (owner.name, _UNSCOPED):
+            self.floors[name] = max(self.floors.pop(name, 0), time_ms)
+        while len(self.floors) > FLOORS_MAX:
+            self.floor_ms = max(self.floor_ms, self.floors.popitem(last=False)[1])
+
+    def _drop(self, request_id: str) -> int:
+        """Forgets the oldest request of its owner, and returns when it was accepted."""
+        request = self.pop(request_id)
+        self._front.pop(request_id, None)
+        owner = self.owners[_prefix(request_id) or _prefix(request.subject)]
+        owner.ids.popleft()
+        owner.held -= 1
+        if not owner.held:
+            self.owners.remove(owner.name)
+        self._drops_left -= 1
+        return request.time_ms
+
+
+def _prefix(name: str) -> str:
+    """The part before the first slash, or "" if there is no slash."""
+    prefix, slash, _ = name.partition("/")
+    return prefix if slash else ""

@@ -28,7 +28,7 @@ def put_run(state: State, run: Run) -> None:
     name = run.name
     own = state.index_of(state.jobs[run.job])
     before = state.runs.get(name)
-    state.usage.change_run(before, run)
+    state.usage.change_run(own.namespace.outputs, before, run)
     state.runs[name] = state.changed_runs[name] = run
     if before is None:
         own.runs = added(own.runs, name)
@@ -40,7 +40,7 @@ def put_run(state: State, run: Run) -> None:
 
 
 def retire_run(state: State, name: str) -> None:
-    """Drops a finished run for retention, which counts how many it drops in an entry."""
+    """Evicts a finished run. Every eviction, by age, per job or for room, passes through here."""
     state.run_drops_left -= 1
     drop_run(state, name)
 
@@ -66,7 +66,7 @@ def drop_run(state: State, name: str) -> None:
     own = state.run_indexes[run.job]
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
-    state.usage.change_run(run, None)
+    state.usage.remove_run(own.namespace.outputs, run)
     if own.outdated:
         release_version(state, run)
     state.changed_runs[name] = None
@@ -158,31 +158,55 @@ def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
 
 
 def enter_done(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.add(run.name, run.stage.end_index)
-    state.run_drops_left += 1
+    _enter_finished(state, own, run)
+    if own.was_spared and own.done:
+        _release(own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
 
 
 def _leave_done(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.drop(run.name, run.stage.end_index)
+    _leave_finished(state, own, run)
     own.done = without(own.done, run.name)
 
 
 def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.add(run.name, run.stage.end_index)
-    state.run_drops_left += 1
+    _enter_finished(state, own, run)
     own.failed = state.failed[run.job] = added(own.failed, run.name)
     state.failed_count += 1
     own.namespace.failed += 1
 
 
 def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.drop(run.name, run.stage.end_index)
+    _leave_finished(state, own, run)
     own.failed = without(own.failed, run.name)
     state.failed_count -= 1
     own.namespace.failed -= 1
     if not own.failed:
         del state.failed[run.job]
+
+
+def _enter_finished(state: State, own: RunIndex, run: Run) -> None:
+    name, end_index, shelf = run.name, run.stage.end_index, own.namespace.finished
+    state.finished.add(name, end_index)
+    state.run_drops_left += 1
+    shelf.fresh[name] = end_index
+    shelf.held += 1
+    if shelf.held > shelf.rank:
+        state.usage.finished.grew(shelf)
+
+
+def _leave_finished(state: State, own: RunIndex, run: Run) -> None:
+    state.finished.drop(run.name, run.stage.end_index)
+    shelf = own.namespace.finished
+    shelf.remove(run.name)
+    shelf.held -= 1
+
+
+def _release(own: RunIndex, name: str) -> None:
+    """Stops sparing a run that is no longer the newest of its job."""
+    for shelf in own.namespace.finished, own.namespace.outputs:
+        if name in shelf.spared:
+            shelf.release(name)
 
 
 # Add a run to the indexes of a state, and remove it from them.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
@@ -34,11 +34,11 @@ from tocsin_node.core.model import (
     Term,
     TimeBase,
     ZoneRules,
-    namespace_of,
 )
+from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
-from tocsin_node.core.store.counters import LeaseCounters
+from tocsin_node.core.store.counters import LeaseCounter, LeaseCounters, NamespaceCounters
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
@@ -213,7 +213,7 @@ class State:
         self.changed_wide: dict[int, None] = {}
         self.changed_zones: dict[tuple[str, str], None] = {}  # whose rules are kept from now on
         # -- indexes
-        self.jobs_by_namespace: Counter[str] = Counter()
+        self.jobs_by_namespace = Holdings()
         self.run_indexes: dict[str, RunIndex] = keep_hashes({})  # by job; see `index_of`
         self.ledger = _Ledgers(self.jobs, self.run_indexes)
         self.runs_by_job = _ByJob(self.run_indexes, "runs")
@@ -232,10 +232,15 @@ class State:
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
-        kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
-        self.counters = {kind: LeaseCounters(kind, self.gates) for kind in kinds}
-        self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
         self.usage = Usage()
+        self.queue_leases: LeaseCounters[LeaseCounter] = LeaseCounters(ScopeKind.QUEUE, self.gates)
+        self.namespace_leases = NamespaceCounters(self.gates, self.usage)
+        self.key_leases: LeaseCounters[LeaseCounter] = LeaseCounters(ScopeKind.KEY, self.gates)
+        self.counters = {
+            ScopeKind.QUEUE: self.queue_leases,
+            ScopeKind.NAMESPACE: cast(LeaseCounters[LeaseCounter], self.namespace_leases),
+            ScopeKind.KEY: self.key_leases,
+        }
         self.alone_index = 0  # of the entry with the newest grant under a limit of one
         self.strays: dict[str, tuple[Scope, int]] = {}  # held runs whose job has left their key
         self.feed = ChangeFeed(self.runs)
@@ -283,13 +288,6 @@ class State:
         kind, name = scope
         counter = (self.run_indexes if kind is ScopeKind.JOB else self.counters[kind]).get(name)
         return 0 if counter is None else counter.held
-
-    def reached_quota(self, name: str) -> int:
-        """The pending-run quota of a job's or run's namespace if it is used up, otherwise 0."""
-        policy = self.access.namespaces.get(namespace_of(name))
-        if policy is None or (counter := self.namespace_leases.get(policy.name)) is None:
-            return 0
-        return policy.max_pending_runs if counter.waiting >= policy.max_pending_runs else 0
 
     def calendars_of(self, spec: JobSpec) -> tuple[CalendarSpec, ...]:
         """The calendars that a stored definition was planned under, as they were then."""
@@ -349,6 +347,10 @@ class State:
             most, watched = job.template.max_concurrent_runs, job.watch is not None
             own = self.run_indexes[name] = RunIndex(name, namespace, most, watched)
         return own
+
+    def use_schema(self, schema: int) -> None:
+        self.schema = max(self.schema, schema)
+        self.usage.use_schema(self.schema)
 
     def begin_term(self, term: Term) -> None:
         self.term = term.term

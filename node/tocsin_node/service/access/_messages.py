@@ -12,6 +12,7 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import NAME_PART, QUEUE_ALLOWED, Violations
 from tocsin_node.core.access import ROOT, AccessEvent, NamespacePolicy, Principal, Token
+from tocsin_node.core.shares import RESOURCES
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import CLUSTER_ROLES, Role
 from tocsin_node.service.fence import RESOURCE, RESOURCE_ALLOWED
@@ -19,6 +20,7 @@ from tocsin_node.service.fence import RESOURCE, RESOURCE_ALLOWED
 LIST_MAX = 200  # roles of a principal; queues or fence prefixes of a namespace
 RECORDS_MAX = 5_000  # in one request
 
+_QUOTAS = [each.quota for each in RESOURCES if each.quota]
 _PRINCIPAL = re.compile(r"[a-z0-9][a-z0-9._@-]{0,79}")
 _SCOPED = "|".join(role for role in Role if role not in CLUSTER_ROLES)
 _ROLE = re.compile(rf"{'|'.join(CLUSTER_ROLES)}|({_SCOPED}):(\*|{NAME_PART.pattern})")
@@ -76,15 +78,18 @@ def _namespace(
 ) -> NamespacePolicy:
     if not NAME_PART.fullmatch(proto.name):
         faults.expected(f"{field}.name", proto.name, QUEUE_ALLOWED)
-    for quota in ("max_jobs", "max_pending_runs"):
+    for quota in _QUOTAS:
         if getattr(proto, quota) < 0:
             faults.expected(f"{field}.{quota}", getattr(proto, quota), "1 or more, or 0 for none")
+    max_priority = proto.max_priority if proto.HasField("max_priority") else None
+    if not 0 <= proto.max_priority <= 9:
+        faults.expected(f"{field}.max_priority", max_priority, "0 to 9")
     return NamespacePolicy(
         proto.name,
         _names(proto.queues, NAME_PART, QUEUE_ALLOWED, f"{field}.queues", faults),
         _names(proto.fence_prefixes, RESOURCE, RESOURCE_ALLOWED, f"{field}.fence_prefixes", faults),
-        proto.max_jobs,
-        proto.max_pending_runs,
+        max_priority=max_priority,
+        **{quota: getattr(proto, quota) for quota in _QUOTAS},
     )
 
 
@@ -116,8 +121,8 @@ def namespace_proto(policy: NamespacePolicy) -> access_pb2.NamespacePolicy:
         name=policy.name,
         queues=policy.queues,
         fence_prefixes=policy.fence_prefixes,
-        max_jobs=policy.max_jobs,
-        max_pending_runs=policy.max_pending_runs,
+        max_priority=policy.max_priority,
+        **{quota: getattr(policy, quota) for quota in _QUOTAS},
     )
 
 

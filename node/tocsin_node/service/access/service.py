@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left, bisect_right
-from collections import defaultdict, deque
-from collections.abc import Iterator
-from itertools import islice
+from collections import defaultdict
 from operator import attrgetter
 from typing import Any
 
@@ -14,7 +11,7 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.access import TOKEN_ID_LENGTH, AccessEvent, Token
+from tocsin_node.core.access import TOKEN_ID_LENGTH, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
 from tocsin_node.replica import Replica
@@ -171,12 +168,21 @@ class AccessService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         access = self._replica.state.access
-        logs = [_following(access.admin_events, request)]
+        logs = [access.admin_events]
         if not request.administrative_only:
-            logs.append(_following(access.other_events, request))
+            logs += access.definition_events, access.run_events
+        after, evicted = request.after_sequence, access.admin_evicted_sequence
+        if request.newest_first:
+            after = after or access.last_sequence + 1
+        parts = [log.before(after) if request.newest_first else log.after(after) for log in logs]
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
-        for event in heapq.merge(*logs, key=_sequence, reverse=request.newest_first):
+        for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
+            if request.administrative_only:  # its numbers have holes anyway
+                proto.follows_gap = not request.newest_first and after < evicted
+            else:
+                proto.follows_gap = abs(event.sequence - after) > 1
+            after = event.sequence
             if not page.takes(proto.ByteSize()):
                 break
             response.events.append(proto)
@@ -208,13 +214,3 @@ def _prefixes(names: set[str]) -> list[str]:
         length -= 1
         names = {name[:length] for name in names}
     return sorted(names)
-
-
-def _following(
-    events: deque[AccessEvent], request: access_pb2.ListAccessEventsRequest
-) -> Iterator[AccessEvent]:
-    after = request.after_sequence
-    if not request.newest_first:
-        return islice(events, bisect_right(events, after, key=_sequence), None)
-    seen = len(events) - bisect_left(events, after, key=_sequence) if after else 0
-    return islice(reversed(events), seen, None)

@@ -1,0 +1,15 @@
+"""Sizes with a unit, such as 256KiB."""
+
+from __future__ import annotations
+
+import re
+
+UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
+
+_SIZE = re.compile(r"([0-9]{1,13})(B|KiB|MiB|GiB)")
+
+
+def size_bytes(value: object) -> int | None:
+    """The size in bytes, or None if the value is not a whole number with a unit."""
+    found = _SIZE.fullmatch(value) if isinstance(value, str) else None
+    return None if found is None else int(found[1]) * UNITS_BYTES[found[2]]

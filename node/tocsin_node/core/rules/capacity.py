@@ -1,0 +1,217 @@
+"""Applies the table of shared limits to the state: usage, limits, quotas and refusals."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from tocsin_node.core import shares
+from tocsin_node.core.model import WideKind, namespace_of
+from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.shares import Resource
+from tocsin_node.core.store import access as access_store
+from tocsin_node.core.store.state import State
+
+CALENDARS_MAX = 10_000
+BACKFILLS_MAX = 100  # active ones
+UNLIMITED = 1 << 62
+
+
+class Share(NamedTuple):
+    """What a namespace holds of one resource. A limit or quota of 0 means none."""
+
+    held: int
+    quota: int
+    total: int  # of all namespaces
+    limit: int
+
+
+class _Column(Mapping[str, int]):
+    """One attribute of per-namespace objects. A missing namespace holds 0."""
+
+    def __init__(self, objects: Mapping[str, Any], attribute: str = "held") -> None:
+        self._objects, self._read = objects, attrgetter(attribute)
+
+    def __getitem__(self, namespace: str) -> int:
+        found = self._objects.get(namespace)
+        return 0 if found is None else self._read(found)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._objects)
+
+    def __len__(self) -> int:
+        return len(self._objects)
+
+
+class _Meter(NamedTuple):
+    limit: Callable[[State], int]
+    total: Callable[[State], int]
+    held: Callable[[State], Mapping[str, int]]
+
+
+def _backfills(state: State) -> Counter[str]:
+    active = (each for each in state.wide_active.values() if each.kind is WideKind.BACKFILL)
+    return Counter(namespace_of(each.subject) for each in active)  # it begins with the job's name
+
+
+_METERS = {
+    shares.JOBS: _Meter(
+        lambda state: state.limits.jobs,
+        lambda state: len(state.jobs),
+        lambda state: state.jobs_by_namespace,
+    ),
+    shares.PENDING_RUNS: _Meter(
+        lambda state: state.limits.pending_runs,
+        lambda state: len(state.waiting),
+        lambda state: _Column(state.namespace_leases, "waiting"),
+    ),
+    shares.PAYLOADS: _Meter(
+        lambda state: state.byte_limits.payloads,
+        lambda state: state.usage.payloads.total,
+        lambda state: state.usage.payloads,
+    ),
+    shares.CHECKPOINTS: _Meter(
+        lambda state: state.byte_limits.checkpoints,
+        lambda state: state.usage.checkpoints.total,
+        lambda state: state.usage.checkpoints,
+    ),
+    shares.FENCES: _Meter(
+        lambda state: state.limits.fences,
+        lambda state: len(state.fences),
+        lambda state: state.fences.held,
+    ),
+    shares.CALENDARS: _Meter(
+        lambda state: CALENDARS_MAX,
+        lambda state: len(state.calendars),
+        lambda state: state.usage.calendars,
+    ),
+    shares.BACKFILLS: _Meter(
+        lambda state: BACKFILLS_MAX, lambda state: _backfills(state).total(), _backfills
+    ),
+    shares.FINISHED_RUNS: _Meter(
+        lambda state: state.limits.finished_runs,
+        lambda state: len(state.finished),
+        lambda state: _Column(state.usage.finished),
+    ),
+    shares.OUTPUTS: _Meter(
+        lambda state: state.byte_limits.outputs,
+        lambda state: state.usage.output_bytes,
+        lambda state: _Column(state.usage.outputs),
+    ),
+    shares.REQUEST_IDS: _Meter(
+        lambda state: state.limits.request_ids,
+        lambda state: len(state.requests),
+        lambda state: _Column(state.requests.owners),
+    ),
+    shares.DEFINITION_EVENTS: _Meter(
+        lambda state: access_store.EVENTS_MAX,
+        lambda state: state.access.definition_events.count,
+        lambda state: _Column(state.access.definition_events.owners),
+    ),
+    shares.RUN_EVENTS: _Meter(
+        lambda state: access_store.EVENTS_MAX,
+        lambda state: state.access.run_events.count,
+        lambda state: _Column(state.access.run_events.owners),
+    ),
+}
+
+
+def usage(state: State, namespace: str) -> dict[Resource, Share]:
+    """A namespace's share of every replicated resource, in the order of the table."""
+    return {each: share(state, each, namespace) for each in shares.RESOURCES if each.replicated}
+
+
+def share(state: State, resource: Resource, namespace: str) -> Share:
+    meter = _METERS[resource]
+    held = meter.held(state)[namespace]
+    return Share(held, quota(state, resource, namespace), meter.total(state), meter.limit(state))
+
+
+def holdings(state: State, resource: Resource) -> Mapping[str, int]:
+    """A live view of a resource's usage by namespace. It may list namespaces that hold 0.
+
+    Request ids and access log events that belong to no namespace are under "" or `@principal`.
+    """
+    return _METERS[resource].held(state)
+
+
+def quota(state: State, resource: Resource, namespace: str) -> int:
+    """The most that a namespace may hold, also of a resource that is not replicated; 0: none."""
+    policy = state.access.namespaces.get(namespace)
+    own: int = getattr(policy, resource.quota) if policy is not None and resource.quota else 0
+    if resource is not shares.JOBS:
+        return own
+    general = state.limits.jobs_per_namespace
+    if state.schema >= 6 and general == state.limits.jobs:
+        return own  # the default, which only repeats the cluster's limit
+    return min(own or general, general)
+
+
+def room(state: State, resource: Resource, namespace: str) -> int:
+    """How much the cluster's limit lets a namespace add, whatever its quota."""
+    meter = _METERS[resource]
+    limit, total = meter.limit(state), meter.total(state)
+    if not limit:
+        return UNLIMITED
+    if state.schema < 6:
+        return max(0, limit - total)
+    return shares.room(limit=limit, total=total, held=meter.held(state)[namespace])
+
+
+def refusal(state: State, resource: Resource, name: str, added: int = 1) -> Rejected | None:
+    """Why the namespace of a job, run or calendar may not add to a resource; None if it may."""
+    if added <= 0:
+        return None
+    namespace = namespace_of(name)
+    most = quota(state, resource, namespace)
+    if most and holdings(state, resource)[namespace] + added > most:
+        message = f"namespace {namespace} has reached its limit of {resource.amount(most)}"
+        if resource.in_bytes:
+            message = (
+                f"{added} more bytes would exceed the quota of namespace {namespace}: "
+                f"{resource.amount(most)}"
+            )
+        return _rejected(state, resource, message, resource.quota)
+    return limit_refusal(state, resource, name, added)
+
+
+def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -> Rejected | None:
+    """As `refusal`, but ignores the namespace's quota."""
+    meter = _METERS[resource]
+    limit, total = meter.limit(state), meter.total(state)
+    if total + added <= limit or added <= room(state, resource, namespace := namespace_of(name)):
+        return None
+    message = f"the cluster has reached its limit of {resource.amount(limit)}"
+    if resource.in_bytes:
+        message = (
+            f"{added} more bytes would exceed limits.{resource.setting}: {total} of {limit} bytes "
+            "are in use"
+        )
+    held = meter.held(state)[namespace]
+    if state.schema >= 6 and shares.is_large(limit=limit, held=held):
+        message += f", and namespace {namespace} holds {held} of them"
+    return _rejected(state, resource, message, resource.setting or resource.name)
+
+
+def _rejected(state: State, resource: Resource, message: str, limit: str) -> Rejected:
+    names_limit = state.schema >= 6 or resource.in_bytes
+    return Rejected(Reason.QUOTA_EXCEEDED, message, {"limit": limit} if names_limit else {})
+
+
+def firing_room(state: State) -> int:
+    """How many more runs may wait before firing stops for every namespace."""
+    limit = state.limits.pending_runs
+    return (shares.ceiling(limit) if state.schema >= 6 else limit) - len(state.waiting)
+
+
+def must_coalesce(state: State, namespace: str) -> bool:
+    """Whether pending runs are full, and a namespace is large or has used up its quota.
+
+    Its jobs still fire on time, but a waiting run covers each new occurrence.
+    """
+    if len(state.waiting) < state.limits.pending_runs or state.schema < 6:
+        return False
+    own = share(state, shares.PENDING_RUNS, namespace)
+    return shares.is_large(limit=own.limit, held=own.held) or 0 < own.quota <= own.held

@@ -1,0 +1,118 @@
+"""Evicts finished runs and outputs after each entry, until the rest fit their limits.
+
+From schema 6, eviction takes from the namespace that holds the most. Within it, failures and each
+job's newest run go last. The work per entry is bounded, and later entries continue it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Attempt, AttemptOutcome, RunProgress, RunState
+from tocsin_node.core.store.ranking import Ranking
+from tocsin_node.core.store.runs import retire_run
+from tocsin_node.core.store.shelves import Shelf
+from tocsin_node.core.store.state import State
+
+OUTPUTS_DROPPED_MAX = 500  # per entry, beyond as many as the runs that the entry changes
+SPARED_MAX = 1_000  # per entry and resource, beyond three for each run that the entry changes
+
+_EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
+
+
+def evict_runs(state: State) -> None:
+    """Evicts finished runs while they are too old or too many."""
+    finished, most = state.finished, state.limits.finished_runs
+    oldest_ms = state.time_ms - state.limits.run_retention_ms
+    if state.schema < 6:
+        _evict_oldest(state, lambda end_ms: end_ms < oldest_ms or len(finished) > most)
+        return
+    _evict_oldest(state, lambda end_ms: end_ms < oldest_ms)
+    if len(finished) > most and state.run_drops_left > 0:
+        for name in _victims(state, state.usage.finished):
+            retire_run(state, _in_job_order(state, name))
+            if len(finished) <= most or state.run_drops_left <= 0:
+                return
+
+
+def _in_job_order(state: State, name: str) -> str:
+    """The run of the same job that must go first; normally the run itself.
+
+    A job loses its runs in the order of their end, except that failures may outlast later runs.
+    """
+    run = state.runs[name]
+    own = state.run_indexes[run.job]
+    if run.stage.state in _EVICTED_FIRST:
+        return next(iter(own.done))
+    firsts = [next(iter(names)) for names in (own.done, own.failed) if names]
+    return min(firsts, key=lambda each: state.runs[each].end_index)
+
+
+def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
+    """Evicts the runs that ended first, while `goes` accepts their end time."""
+    # Most entries evict nothing, so they read only one name.
+    count = 1
+    while state.finished and state.run_drops_left > 0:
+        for name in state.finished.oldest(count):
+            if not goes(state.runs[name].end_time_ms or 0):
+                return
+            retire_run(state, name)
+        count = state.run_drops_left
+
+
+def has_excess_output(state: State) -> bool:
+    return 0 < state.byte_limits.outputs < state.usage.output_bytes
+
+
+def evict_outputs(state: State) -> None:
+    """Drops outputs until the rest fit. A run keeps its revision, so watches do not report it."""
+    if not has_excess_output(state):
+        return
+    usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
+    if state.schema >= 6:
+        names = _victims(state, usage.outputs)
+    else:
+        assert usage.all_outputs is not None, "the schema is never lowered"
+        names = iter(usage.all_outputs.oldest, None)
+    shared: dict[tuple[RunProgress, bool], RunProgress] = {}
+    for name in names:
+        before = state.runs[name]
+        stage, had_result = key = before.stage, bool(before.result)
+        if key not in shared:
+            attempts = tuple(_without_output(each, had_result) for each in stage.attempts)
+            shared[key] = replace(stage, attempts=attempts)
+        run = state.runs[name] = replace(before, stage=shared[key], result=b"")
+        usage.change_run(state.run_indexes[run.job].namespace.outputs, before, run)
+        if name in state.changed_runs:
+            state.changed_runs[name] = run
+        left -= 1
+        if not left or not has_excess_output(state):
+            return
+
+
+def _without_output(attempt: Attempt, had_result: bool) -> Attempt:
+    gave_result = had_result and attempt.outcome is AttemptOutcome.SUCCEEDED
+    if gave_result or attempt.error_message or attempt.details:
+        return replace(attempt, error_message="", details=b"", output_dropped=True)
+    return attempt
+
+
+def _victims(state: State, shelves: Ranking[Shelf]) -> Iterator[str]:
+    """Yields runs in eviction order. The caller evicts each before it asks for the next."""
+    spares_left = SPARED_MAX + 3 * len(state.changed_runs)
+    while spares_left:
+        shelf = shelves.largest()
+        name = shelf.oldest()
+        if name is None:
+            yield next(iter(shelf.spared))
+            continue
+        run = state.runs[name]
+        own = state.run_indexes[run.job]
+        if run.stage.state in _EVICTED_FIRST and name != next(reversed(own.done)):
+            yield name
+        else:
+            shelf.spare(name)
+            own.was_spared = True
+            spares_left -= 1

@@ -1,0 +1,124 @@
+"""The limits that namespaces share, and how each behaves when it is full.
+
+This module reads no state, so it also serves limits that are local to a node. For the replicated
+resources, `rules/capacity.py` reads usage and rejects requests, and `rules/eviction.py` evicts.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+class WhenFull(enum.StrEnum):
+    EVICT = "evict"  # from the namespace that holds the most
+    REFUSE = "refuse"  # see `room`
+
+
+@dataclass(frozen=True, eq=False)
+class Resource:
+    """One row of the table of shared limits."""
+
+    name: str  # stable, for APIs and metrics
+    label: str  # plural, for messages
+    when_full: WhenFull
+    setting: str = ""  # its key under `limits` in the cluster file; empty if the limit is fixed
+    quota: str = ""  # the field of `NamespacePolicy` that bounds one namespace
+    in_bytes: bool = False
+    replicated: bool = True  # otherwise each node counts its own
+
+    def amount(self, amount: int) -> str:
+        """An amount for messages, such as `5 jobs` or `900 bytes of payloads`."""
+        return f"{amount} {'bytes of ' if self.in_bytes else ''}{self.label}"
+
+
+_EVICT, _REFUSE = WhenFull.EVICT, WhenFull.REFUSE
+
+JOBS = Resource("jobs", "jobs", _REFUSE, "jobs", "max_jobs")
+PENDING_RUNS = Resource("pending_runs", "pending runs", _REFUSE, "pending_runs", "max_pending_runs")
+PAYLOADS = Resource(
+    "payloads", "payloads", _REFUSE, "total_payloads", "max_payload_bytes", in_bytes=True
+)
+CHECKPOINTS = Resource(
+    "checkpoints",
+    "checkpoints",
+    _REFUSE,
+    "total_checkpoints",
+    "max_checkpoint_bytes",
+    in_bytes=True,
+)
+FENCES = Resource("fences", "fences", _REFUSE, "fences", "max_fences")
+CALENDARS = Resource("calendars", "calendars", _REFUSE, quota="max_calendars")
+BACKFILLS = Resource("backfills", "active backfills", _REFUSE, quota="max_backfills")
+FINISHED_RUNS = Resource("finished_runs", "finished runs", _EVICT, "finished_runs")
+OUTPUTS = Resource("outputs", "outputs", _EVICT, "total_outputs", in_bytes=True)
+REQUEST_IDS = Resource("request_ids", "request ids", _EVICT)
+DEFINITION_EVENTS = Resource("definition_events", "access log events about definitions", _EVICT)
+RUN_EVENTS = Resource("run_events", "access log events about runs", _EVICT)
+
+RESOURCES = (
+    JOBS,
+    PENDING_RUNS,
+    PAYLOADS,
+    CHECKPOINTS,
+    FENCES,
+    CALENDARS,
+    BACKFILLS,
+    FINISHED_RUNS,
+    OUTPUTS,
+    REQUEST_IDS,
+    DEFINITION_EVENTS,
+    RUN_EVENTS,
+)
+
+
+def room(*, limit: int, total: int, held: int) -> int:
+    """How much a namespace may add to a refusing resource.
+
+    Anybody may fill the limit. Beyond it, only namespaces that hold less than a tenth may add.
+
+    Args:
+        total: the usage of all namespaces.
+        held: the usage of this namespace.
+    """
+    return max(0, (limit if is_large(limit=limit, held=held) else ceiling(limit)) - total)
+
+
+def is_large(*, limit: int, held: int) -> bool:
+    """Whether a namespace holds a tenth of a limit or more."""
+    return 10 * held >= limit
+
+
+def ceiling(limit: int) -> int:
+    """125 % of a limit: the total at which every namespace is refused."""
+    return limit + limit // 4
+
+
+def largest(held: Mapping[str, int]) -> str:
+    """The namespace that holds the most, the first by name among equals; "" if there is none.
+
+    This reads every namespace. To evict repeatedly, use `store.ranking.Ranking`.
+    """
+    most = max(held.values(), default=0)
+    return min((name for name, amount in held.items() if amount == most), default="")
+
+
+class Holdings(dict[str, int]):
+    """The usage of one resource by namespace, and its total. Change it only with `add`."""
+
+    __slots__ = ("total",)
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    def __missing__(self, namespace: str) -> int:
+        return 0
+
+    def add(self, namespace: str, amount: int) -> None:
+        """Adds to a namespace's usage, or subtracts a negative amount."""
+        self.total += amount
+        if held := self.get(namespace, 0) + amount:
+            self[namespace] = held
+        else:
+            self.pop(namespace, None)

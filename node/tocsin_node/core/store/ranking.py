@@ -1,0 +1,62 @@
+"""Finds the namespace that holds the most of an evicting resource, without reading them all."""
+
+from __future__ import annotations
+
+import heapq
+from typing import TypeVar
+
+_UNRANKED = 1 << 62  # above any usage, so that a holder reports its growth only once
+_STALE_SPARE = 64  # outdated heap entries that are tolerated, beyond one per holder
+
+
+class Holder:
+    """One namespace's part of a resource. After raising `held` above `rank`, call `grew`."""
+
+    __slots__ = ("held", "name", "rank")
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.held = 0
+        self.rank = -1  # `held` as the heap knows it
+
+
+_H = TypeVar("_H", bound=Holder)
+
+
+class Ranking(dict[str, _H]):
+    """Holders by name. The heap is updated only when somebody asks for the largest."""
+
+    __slots__ = ("_grown", "_heap")
+
+    def __init__(self) -> None:
+        self._grown: dict[str, _H] = {}
+        self._heap: list[tuple[int, str]] = []  # negated rank, and name
+
+    def grew(self, holder: _H) -> None:
+        holder.rank = _UNRANKED
+        self._grown[holder.name] = holder
+
+    def remove(self, name: str) -> None:
+        del self[name]
+        self._grown.pop(name, None)
+
+    def largest(self) -> _H:
+        """The holder with the most, the first by name among equals. One must hold something."""
+        heap = self._heap
+        if len(heap) > 2 * len(self) + _STALE_SPARE:
+            heap.clear()
+            self._grown.update(self)
+        while self._grown:
+            name, grown = self._grown.popitem()
+            grown.rank = grown.held
+            heapq.heappush(heap, (-grown.held, name))
+        while True:
+            negated, name = heap[0]
+            holder = self.get(name)
+            if holder is None or holder.rank != -negated:
+                heapq.heappop(heap)
+            elif holder.held == holder.rank:
+                return holder
+            else:
+                holder.rank = holder.held
+                heapq.heapreplace(heap, (-holder.held, name))
