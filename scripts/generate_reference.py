@@ -137,7 +137,7 @@ def description(command: click.Command) -> Iterator[str]:
 
 def options(ctx: click.Context) -> list[tuple[str, str]]:
     records = (parameter.get_help_record(ctx) for parameter in ctx.command.get_params(ctx))
-    return [(f"`{record[0]}`", record[1]) for record in records if record]
+    return [(f"`{record[0]}`", record[1]) for record in records if record and record[1]]
 
 
 def configuration_page() -> Iterator[str]:
