@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from tocsin._specs.job_builder import build_job, interval_warnings
+from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
@@ -26,7 +27,6 @@ from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._summary import (
     summary,
 )
-from tocsin.cli.job.files import difference_lines, stored_job
 from tocsin.schedule import At
 from tocsin.types import (
     Job,

@@ -1,14 +1,10 @@
-"""`tocsin job apply`, `diff` and `export`: jobs of files, and how they differ from the stored.
-
-What a file may say is in `_specs.job_documents`; what a definition means, the cluster says.
-"""
+"""`tocsin job apply`, `diff` and `export`. Their rules are in `tocsin._specs`."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, fields, replace
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -16,17 +12,16 @@ import click
 
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
+from tocsin._specs.job_apply import CHUNK, refusals, result_of, store_all, validate_all
+from tocsin._specs.job_diff import Change, change_of
 from tocsin._specs.job_documents import (
     FILE_BYTES_MAX,
     BadDocuments,
     Document,
     Documents,
-    comes_after,
-    layers,
     read_what_is_good,
 )
-from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
-from tocsin._specs.job_words import document_of, dumped, payload_words, words_of
+from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import BadInput, list_files, read_text, recursive_option, warn
@@ -42,14 +37,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.job import _prune
-from tocsin.errors import (
-    ApiError,
-    FailedPrecondition,
-    InvalidArgument,
-    NotAllowed,
-    NotFound,
-    TocsinError,
-)
+from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
 
@@ -59,14 +47,7 @@ if TYPE_CHECKING:
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 CHANGES_FOUND = 9  # exit code of `job diff`
-CALLS_MAX = 16  # documents that the cluster judges at a time
-CHUNK = 5_000  # jobs in flight, which bounds memory
 PAST_SHOWN = 5  # names
-TIMES = 5  # next times that are compared
-NEVER = datetime.max.replace(tzinfo=UTC)
-
-# Why the cluster refuses a job because of others, which documents may be about to change.
-_OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND"})
 
 
 def files_option(function: Function) -> Function:
@@ -150,14 +131,15 @@ def apply(
     documents = read_jobs(settings, listing.files).good
     pruned: list[JobResult] = []
     with settings.client() as client:
-        results = _tried(client, documents)
+        answers = zip(documents, _validated(client, documents), strict=True)
+        results = [result_of(document, answer) for document, answer in answers]
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
         tried_only = dry_run or not valid
         if not tried_only:
             if obsolete:
                 _prune.confirm(obsolete, results, yes=yes)
-            results = _stored_all(client, documents)
+            results = store_all(client, documents, Progress("stored", len(documents)).advance)
         if all(result.ok for result in results):
             pruned = _prune.delete(client, obsolete, dry_run=dry_run)
         if dry_run or not tried_only:
@@ -219,13 +201,20 @@ def diff(
     """
     read = read_jobs(settings, list_files(paths, recursive=recursive).files)
     with settings.client() as client:
-        changes = _changes(client, read.good)
+        answers = list(_validated(client, read.good))
+        if faults := refusals(read.good, answers):
+            raise BadInput(BadDocuments(faults).format_message())
+        changes = [
+            change_of(client, document.job, answer)
+            for document, answer in zip(read.good, answers, strict=True)
+            if isinstance(answer, Applied) and (answer.changed or answer.created)
+        ]
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
             changes,
             [],
-            to_json=_Change.as_json,
+            to_json=_change_json,
             name=lambda change: change.name,
             empty="no changes",
         )
@@ -340,108 +329,10 @@ def _defaults(client: Client, job: Job) -> Job | None:
         return None
 
 
-@dataclass(frozen=True)
-class _Change:
-    """One job that would change: its fields before and after, and its next times."""
-
-    name: str
-    created: bool
-    fields: dict[str, tuple[Any, Any]]
-    words: dict[str, tuple[str | None, str | None]]  # by key of a document; None: does not apply
-    times: tuple[tuple[datetime, ...], tuple[datetime, ...]]
-
-    def lines(self) -> list[str]:
-        lines = [f"{'+' if self.created else '~'} {self.name}"]
-        for key, (before, after) in self.words.items():
-            if before is not None and not self.created:
-                lines.append(f"  - {key}: {before}")
-            if after is not None:
-                lines.append(f"  + {key}: {after}")
-        before_times, after_times = self.times
-        gone = [time for time in before_times if time not in after_times]
-        new = [time for time in after_times if time not in before_times]
-        lines += [f"  - fires {shown_instant(time)}" for time in gone]
-        lines += [f"  + fires {shown_instant(time)}" for time in new]
-        return lines
-
-    def as_json(self) -> dict[str, Any]:
-        return {
-            "name": self.name,
-            "created": self.created,
-            "fields": {
-                name: {"before": _plain(before), "after": _plain(after)}
-                for name, (before, after) in self.fields.items()
-            },
-            "nextTimes": {
-                "before": [instant_json(time) for time in self.times[0]],
-                "after": [instant_json(time) for time in self.times[1]],
-            },
-        }
-
-
-def _changes(client: Client, documents: Sequence[Document]) -> list[_Change]:
-    """What would change, in the order of the documents.
-
-    Raises:
-        BadInput: the cluster refuses some of them; with all that it refuses.
-    """
-    tried = list(_validated_all(client, documents))
-    if faults := _refusals(documents, tried):
-        raise BadInput(BadDocuments(faults).format_message())
-    return [
-        _change(client, document.job, answer)
-        for document, answer in zip(documents, tried, strict=True)
-        if isinstance(answer, Applied) and (answer.changed or answer.created)
-    ]
-
-
-def _change(client: Client, written: Job, applied: Applied) -> _Change:
-    """What differs; of a job that is new, what was written down, without all the defaults."""
-    before = None if applied.created else stored_job(client, applied.job.name)
-    old = before or Job(name=applied.job.name, handler="")
-    new = applied.job if before is not None else written
-    changed = {
-        field.name: (getattr(old, field.name), getattr(new, field.name))
-        for field in fields(Job)
-        if field.name in DEFINED_ATTRIBUTES and getattr(old, field.name) != getattr(new, field.name)
-    }
-    (before_times, before_end), (after_times, after_end) = (
-        _times(client, before, is_stored=True),
-        _times(client, applied.job, is_stored=before is not None),
-    )
-    # Beyond the end of one list the other one says nothing.
-    end = min(before_end, after_end)
-    times = (
-        tuple(time for time in before_times if time <= end),
-        tuple(time for time in after_times if time <= end),
-    )
-    return _Change(applied.job.name, before is None, changed, _changed_words(old, new), times)
-
-
-def difference_lines(old: Job, new: Job) -> list[str]:
-    """The settings that differ, as `job diff` prints them."""
-    return _Change(old.name, False, {}, _changed_words(old, new), ((), ())).lines()[1:]
-
-
-def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None]]:
-    before, after = words_of(old), words_of(new)
-    changed = {
-        key: (before.get(key), after.get(key))
-        for key in dict.fromkeys([*before, *after])
-        if before.get(key) != after.get(key)
-    }
-    if not changed and old.payload != new.payload:
-        # Other bytes for the same words, such as JSON with other spaces.
-        changed["payload"] = (payload_words(old), payload_words(new))
-    return changed
-
-
-def _refusals(documents: Sequence[Document], answers: Iterable[Applied | ApiError]) -> list[Fault]:
-    return [
-        Fault(document.where, document.explain(str(answer)))
-        for document, answer in zip(documents, answers, strict=True)
-        if isinstance(answer, ApiError)
-    ]
+def _validated(
+    client: Client, documents: Sequence[Document], names: Set[str] = frozenset()
+) -> Iterator[Applied | ApiError]:
+    return validate_all(client, documents, Progress("validated", len(documents)).advance, names)
 
 
 def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
@@ -451,124 +342,9 @@ def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
     """
     try:
         with settings.client() as client:
-            return _refusals(read.good, _validated_all(client, read.good, read.names))
+            return refusals(read.good, _validated(client, read.good, read.names))
     except TocsinError:
         return []
-
-
-def _validated_all(
-    client: Client, documents: Sequence[Document], names: Set[str] = frozenset()
-) -> Iterator[Applied | ApiError]:
-    """What applying each document would do, or why the cluster refuses it. Stores nothing.
-
-    Args:
-        names: full names of jobs that are in the files as well.
-    """
-    names = names | {document.name for document in documents}
-
-    def answer(document: Document) -> Applied | ApiError:
-        try:
-            return _validated(client, document.job, names)
-        except (FailedPrecondition, InvalidArgument, NotFound) as error:
-            return error
-
-    progress = Progress("validated", len(documents))
-    with ThreadPoolExecutor(CALLS_MAX) as threads:
-        for chunk in _chunks(documents):
-            for found in threads.map(answer, chunk):
-                progress.advance()
-                yield found
-
-
-def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
-    return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
-
-
-def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
-    """What applying a job would do, once the other jobs of the documents are as these say.
-
-    Args:
-        names: full names of all jobs of the documents, among which there is no cycle.
-    """
-    try:
-        return client.apply_job(job, validate_only=True)
-    except (FailedPrecondition, NotFound) as error:
-        others = [
-            after
-            for after, name in zip(job.after, comes_after(job), strict=True)
-            if name not in names
-        ]
-        if error.reason not in _OF_OTHERS or len(others) == len(job.after):
-            raise
-    # Its place among the stored jobs was refused; what these say of its place is judged already.
-    applied = client.apply_job(replace(job, after=tuple(others)), validate_only=True)
-    return replace(applied, job=replace(applied.job, after=job.after), changed=True)
-
-
-def stored_job(client: Client, name: str) -> Job | None:
-    try:
-        return client.get_job(name)
-    except NotFound:
-        return None
-
-
-def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[datetime], datetime]:
-    """The next times at which a job is due, and up to when that is all of them.
-
-    Args:
-        is_stored: whether there is a job of that name, perhaps with other schedules.
-    """
-    if job is None or not job.schedules:
-        return [], NEVER
-    shown = client.preview(
-        job.schedules,
-        count=TIMES,
-        exclusions=job.exclusions,
-        on_excluded=job.on_excluded,
-        job=job.name if is_stored else "",
-    )
-    end = shown.fires[-1].time if len(shown.fires) == TIMES else NEVER
-    times = [fire.moved_to_time or fire.time for fire in shown.fires if not fire.skipped]
-    return times, end
-
-
-def _tried(client: Client, documents: Sequence[Document]) -> list[JobResult]:
-    """What would become of each job."""
-    return [
-        _refused(document.name, answer)
-        if isinstance(answer, ApiError)
-        else JobResult(
-            name=answer.job.name,
-            reason="",
-            message="",
-            created=answer.created,
-            changed=answer.changed,
-        )
-        for document, answer in zip(documents, _validated_all(client, documents), strict=True)
-    ]
-
-
-def _stored_all(client: Client, documents: Sequence[Document]) -> list[JobResult]:
-    """What became of each job; none is sent before those that it comes after are stored."""
-    results: dict[str, JobResult] = {}
-    progress = Progress("stored", len(documents))
-    for layer in layers(documents):
-        for chunk in _chunks(layer):
-            answers = client.apply_jobs(document.job for document in chunk)
-            for document, result in zip(chunk, answers, strict=True):
-                results[document.name] = replace(result, name=document.name)
-            progress.advance(len(chunk))
-    return [results[document.name] for document in documents]
-
-
-def _refused(name: str, error: ApiError) -> JobResult:
-    return JobResult(
-        name=name,
-        reason=error.reason or "REFUSED",
-        message=str(error),
-        created=False,
-        changed=False,
-    )
 
 
 def _note_past(new: Iterable[Document]) -> None:
@@ -606,6 +382,21 @@ def read_jobs(settings: Settings, files: Sequence[str]) -> Documents:
         more = _faults_told(settings, read) if 0 < len(read.good) <= CHUNK else []
         raise BadInput(BadDocuments([*read.faults, *more]).format_message())
     return read
+
+
+def _change_json(change: Change) -> dict[str, Any]:
+    return {
+        "name": change.name,
+        "created": change.created,
+        "fields": {
+            name: {"before": _plain(before), "after": _plain(after)}
+            for name, (before, after) in change.fields.items()
+        },
+        "nextTimes": {
+            "before": [instant_json(time) for time in change.times[0]],
+            "after": [instant_json(time) for time in change.times[1]],
+        },
+    }
 
 
 def _plain(value: Any) -> Any:

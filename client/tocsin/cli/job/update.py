@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._specs.job_builder import interval_warnings
+from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_patch import Patch
 from tocsin._specs.job_words import dumped
@@ -22,7 +23,7 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
 from tocsin.cli.job._field_options import field_options
-from tocsin.cli.job.files import difference_lines, exported, read_jobs, require_payload
+from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
 

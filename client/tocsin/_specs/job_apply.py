@@ -1,0 +1,104 @@
+"""Has the cluster validate and store the jobs of files, which may depend on each other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from tocsin._input.tree import Fault
+from tocsin._specs.job_documents import Document, comes_after, layers
+from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
+from tocsin.types import Applied, Job, JobResult
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+CALLS_MAX = 16  # documents that the cluster validates at a time
+CHUNK = 5_000  # jobs in flight, which bounds memory
+
+# Rejections that depend on other jobs, which the files may be about to change.
+_OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND"})
+
+Advance = Callable[[int], None]  # called with the number of jobs just finished
+
+
+def refusals(documents: Sequence[Document], answers: Iterable[Applied | ApiError]) -> list[Fault]:
+    return [
+        Fault(document.where, document.explain(str(answer)))
+        for document, answer in zip(documents, answers, strict=True)
+        if isinstance(answer, ApiError)
+    ]
+
+
+def validate_all(
+    client: Client, documents: Sequence[Document], advance: Advance, names: Set[str] = frozenset()
+) -> Iterator[Applied | ApiError]:
+    """What applying each document would do, or why the cluster refuses it. Stores nothing.
+
+    Args:
+        names: full names of jobs that are in the files as well.
+    """
+    names = names | {document.name for document in documents}
+
+    def answer(document: Document) -> Applied | ApiError:
+        try:
+            return _validated(client, document.job, names)
+        except (FailedPrecondition, InvalidArgument, NotFound) as error:
+            return error
+
+    with ThreadPoolExecutor(CALLS_MAX) as threads:
+        for chunk in _chunks(documents):
+            for found in threads.map(answer, chunk):
+                advance(1)
+                yield found
+
+
+def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
+    return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
+
+
+def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
+    """What applying a job would do, once the other jobs of the documents are as these say.
+
+    Args:
+        names: full names of all jobs of the documents, among which there is no cycle.
+    """
+    try:
+        return client.apply_job(job, validate_only=True)
+    except (FailedPrecondition, NotFound) as error:
+        others = [
+            after
+            for after, name in zip(job.after, comes_after(job), strict=True)
+            if name not in names
+        ]
+        if error.reason not in _OF_OTHERS or len(others) == len(job.after):
+            raise
+    # Its place among the stored jobs was refused; what these say of its place is judged already.
+    applied = client.apply_job(replace(job, after=tuple(others)), validate_only=True)
+    return replace(applied, job=replace(applied.job, after=job.after), changed=True)
+
+
+def store_all(client: Client, documents: Sequence[Document], advance: Advance) -> list[JobResult]:
+    """Stores the jobs in dependency order, and returns their results in the given order."""
+    results: dict[str, JobResult] = {}
+    for layer in layers(documents):
+        for chunk in _chunks(layer):
+            answers = client.apply_jobs(document.job for document in chunk)
+            for document, result in zip(chunk, answers, strict=True):
+                results[document.name] = replace(result, name=document.name)
+            advance(len(chunk))
+    return [results[document.name] for document in documents]
+
+
+def result_of(document: Document, answer: Applied | ApiError) -> JobResult:
+    """An answer of `validate_all`, in the form that `store_all` returns."""
+    if isinstance(answer, ApiError):
+        reason, message = answer.reason or "REFUSED", str(answer)
+        return JobResult(
+            name=document.name, reason=reason, message=message, created=False, changed=False
+        )
+    return JobResult(
+        name=answer.job.name, reason="", message="", created=answer.created, changed=answer.changed
+    )

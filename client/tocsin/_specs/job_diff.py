@@ -1,0 +1,112 @@
+"""How a job would change: its settings and its next times, before and after."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
+from tocsin._specs.job_words import payload_words, words_of
+from tocsin._specs.times import shown_instant
+from tocsin.errors import NotFound
+from tocsin.types import Applied, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+TIMES = 5  # next times that are compared
+NEVER = datetime.max.replace(tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class Change:
+    """One job that would change: its fields before and after, and its next times."""
+
+    name: str
+    created: bool
+    fields: dict[str, tuple[Any, Any]]
+    words: dict[str, tuple[str | None, str | None]]  # by key of a document; None: does not apply
+    times: tuple[tuple[datetime, ...], tuple[datetime, ...]]
+
+    def lines(self) -> list[str]:
+        lines = [f"{'+' if self.created else '~'} {self.name}"]
+        for key, (before, after) in self.words.items():
+            if before is not None and not self.created:
+                lines.append(f"  - {key}: {before}")
+            if after is not None:
+                lines.append(f"  + {key}: {after}")
+        before_times, after_times = self.times
+        gone = [time for time in before_times if time not in after_times]
+        new = [time for time in after_times if time not in before_times]
+        lines += [f"  - fires {shown_instant(time)}" for time in gone]
+        lines += [f"  + fires {shown_instant(time)}" for time in new]
+        return lines
+
+
+def change_of(client: Client, written: Job, applied: Applied) -> Change:
+    """Compares a validated job with the stored one. A new job lists no defaults."""
+    before = None if applied.created else stored_job(client, applied.job.name)
+    old = before or Job(name=applied.job.name, handler="")
+    new = applied.job if before is not None else written
+    changed = {
+        field.name: (getattr(old, field.name), getattr(new, field.name))
+        for field in fields(Job)
+        if field.name in DEFINED_ATTRIBUTES and getattr(old, field.name) != getattr(new, field.name)
+    }
+    (before_times, before_end), (after_times, after_end) = (
+        _times(client, before, is_stored=True),
+        _times(client, applied.job, is_stored=before is not None),
+    )
+    # Beyond the end of one list the other one says nothing.
+    end = min(before_end, after_end)
+    times = (
+        tuple(time for time in before_times if time <= end),
+        tuple(time for time in after_times if time <= end),
+    )
+    return Change(applied.job.name, before is None, changed, _changed_words(old, new), times)
+
+
+def difference_lines(old: Job, new: Job) -> list[str]:
+    """The settings that differ, as `job diff` prints them."""
+    return Change(old.name, False, {}, _changed_words(old, new), ((), ())).lines()[1:]
+
+
+def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None]]:
+    before, after = words_of(old), words_of(new)
+    changed = {
+        key: (before.get(key), after.get(key))
+        for key in dict.fromkeys([*before, *after])
+        if before.get(key) != after.get(key)
+    }
+    if not changed and old.payload != new.payload:
+        # Other bytes for the same words, such as JSON with other spaces.
+        changed["payload"] = (payload_words(old), payload_words(new))
+    return changed
+
+
+def stored_job(client: Client, name: str) -> Job | None:
+    try:
+        return client.get_job(name)
+    except NotFound:
+        return None
+
+
+def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[datetime], datetime]:
+    """The next times at which a job is due, and up to when that is all of them.
+
+    Args:
+        is_stored: whether there is a job of that name, perhaps with other schedules.
+    """
+    if job is None or not job.schedules:
+        return [], NEVER
+    shown = client.preview(
+        job.schedules,
+        count=TIMES,
+        exclusions=job.exclusions,
+        on_excluded=job.on_excluded,
+        job=job.name if is_stored else "",
+    )
+    end = shown.fires[-1].time if len(shown.fires) == TIMES else NEVER
+    times = [fire.moved_to_time or fire.time for fire in shown.fires if not fire.skipped]
+    return times, end
