@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
 )
@@ -69,40 +70,13 @@ CACHED_MAX = 5_000  # policies, and schedule lists, in a `SpecReader`
 CONCURRENCY_KEY = re.compile(r"[A-Za-z0-9._:-]{1,63}")
 CONTENT_TYPE = re.compile(r"[!-~]+(?: [!-~]+)*")
 
-_OVERLAP = {
-    job_pb2.OVERLAP_POLICY_SKIP: Overlap.SKIP,
-    job_pb2.OVERLAP_POLICY_QUEUE_ONE: Overlap.QUEUE_ONE,
-    job_pb2.OVERLAP_POLICY_QUEUE_ALL: Overlap.QUEUE_ALL,
-    job_pb2.OVERLAP_POLICY_CANCEL_RUNNING: Overlap.CANCEL_RUNNING,
-    job_pb2.OVERLAP_POLICY_ALLOW: Overlap.ALLOW,
-}
-_MISFIRE = {
-    job_pb2.MISFIRE_POLICY_LATEST: Misfire.LATEST,
-    job_pb2.MISFIRE_POLICY_ALL: Misfire.ALL,
-    job_pb2.MISFIRE_POLICY_SKIP: Misfire.SKIP,
-}
-_CONDITION = {
-    job_pb2.AFTER_CONDITION_SUCCESS: Condition.SUCCESS,
-    job_pb2.AFTER_CONDITION_FAILURE: Condition.FAILURE,
-    job_pb2.AFTER_CONDITION_ANY: Condition.ANY,
-}
-_EVENT = {
-    run_pb2.EVENT_KIND_ATTEMPT_FAILED: EventKind.ATTEMPT_FAILED,
-    run_pb2.EVENT_KIND_DEAD_LETTER: EventKind.DEAD_LETTER,
-    run_pb2.EVENT_KIND_RECOVERED: EventKind.RECOVERED,
-    run_pb2.EVENT_KIND_ALERT_RAISED: EventKind.ALERT_RAISED,
-    run_pb2.EVENT_KIND_ALERT_CLEARED: EventKind.ALERT_CLEARED,
-}
-_DST_GAP = {
-    job_pb2.DST_GAP_SKIP: "skip",
-    job_pb2.DST_GAP_NEXT: "next",
-    job_pb2.DST_GAP_SHIFT: "shift",
-}
-_DST_FOLD = {
-    job_pb2.DST_FOLD_FIRST: "first",
-    job_pb2.DST_FOLD_SECOND: "second",
-    job_pb2.DST_FOLD_BOTH: "both",
-}
+_OVERLAP = from_proto(Overlap, job_pb2.OverlapPolicy)
+_MISFIRE = from_proto(Misfire, job_pb2.MisfirePolicy)
+_CONDITION = from_proto(Condition, job_pb2.AfterCondition)
+_EVENT = from_proto(EventKind, run_pb2.EventKind)
+_DST_GAP = from_proto(("skip", "next", "shift"), job_pb2.DstGap)
+_DST_FOLD = from_proto(("first", "second", "both"), job_pb2.DstFold)
+_ON_EXCLUDED = {0: OnExcluded.SKIP} | from_proto(OnExcluded, job_pb2.OnExcluded)
 # Fields of a stored schedule, as the proto calls them.
 _PROTO_FIELDS = {
     "every_ms": "every",
@@ -112,12 +86,6 @@ _PROTO_FIELDS = {
     "time_zone": "time_zone",
     "dst_gap": "dst_gap",
     "dst_fold": "dst_fold",
-}
-
-_ON_EXCLUDED: dict[int, OnExcluded] = {
-    job_pb2.ON_EXCLUDED_UNSPECIFIED: OnExcluded.SKIP,
-    job_pb2.ON_EXCLUDED_SKIP: OnExcluded.SKIP,
-    job_pb2.ON_EXCLUDED_NEXT: OnExcluded.NEXT,
 }
 
 _T = TypeVar("_T")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin.v1 import calendar_pb2, job_pb2, run_pb2
+from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -37,75 +38,17 @@ from tocsin_node.service._exclusions import note_of
 
 PERMILLE = 1_000
 
-OVERLAP = {
-    Overlap.SKIP: job_pb2.OVERLAP_POLICY_SKIP,
-    Overlap.QUEUE_ONE: job_pb2.OVERLAP_POLICY_QUEUE_ONE,
-    Overlap.QUEUE_ALL: job_pb2.OVERLAP_POLICY_QUEUE_ALL,
-    Overlap.CANCEL_RUNNING: job_pb2.OVERLAP_POLICY_CANCEL_RUNNING,
-    Overlap.ALLOW: job_pb2.OVERLAP_POLICY_ALLOW,
-}
-MISFIRE = {
-    Misfire.LATEST: job_pb2.MISFIRE_POLICY_LATEST,
-    Misfire.ALL: job_pb2.MISFIRE_POLICY_ALL,
-    Misfire.SKIP: job_pb2.MISFIRE_POLICY_SKIP,
-}
-ON_EXCLUDED = {
-    OnExcluded.SKIP: job_pb2.ON_EXCLUDED_SKIP,
-    OnExcluded.NEXT: job_pb2.ON_EXCLUDED_NEXT,
-}
-CONDITION = {
-    Condition.SUCCESS: job_pb2.AFTER_CONDITION_SUCCESS,
-    Condition.FAILURE: job_pb2.AFTER_CONDITION_FAILURE,
-    Condition.ANY: job_pb2.AFTER_CONDITION_ANY,
-}
-DST_GAP = {
-    "auto": job_pb2.DST_GAP_UNSPECIFIED,
-    "skip": job_pb2.DST_GAP_SKIP,
-    "next": job_pb2.DST_GAP_NEXT,
-    "shift": job_pb2.DST_GAP_SHIFT,
-}
-DST_FOLD = {
-    "auto": job_pb2.DST_FOLD_UNSPECIFIED,
-    "first": job_pb2.DST_FOLD_FIRST,
-    "second": job_pb2.DST_FOLD_SECOND,
-    "both": job_pb2.DST_FOLD_BOTH,
-}
-OUTCOME = {
-    Outcome.RUN: job_pb2.OCCURRENCE_OUTCOME_RUN,
-    Outcome.COALESCED: job_pb2.OCCURRENCE_OUTCOME_COALESCED,
-    Outcome.SKIPPED: job_pb2.OCCURRENCE_OUTCOME_SKIPPED,
-    Outcome.MISSED: job_pb2.OCCURRENCE_OUTCOME_MISSED,
-}
-RUN_STATE = {
-    RunState.PENDING: run_pb2.RUN_STATE_PENDING,
-    RunState.LEASED: run_pb2.RUN_STATE_LEASED,
-    RunState.RETRY_WAIT: run_pb2.RUN_STATE_RETRY_WAIT,
-    RunState.SUCCEEDED: run_pb2.RUN_STATE_SUCCEEDED,
-    RunState.FAILED: run_pb2.RUN_STATE_FAILED,
-    RunState.CANCELLED: run_pb2.RUN_STATE_CANCELLED,
-}
-CAUSE = {
-    Cause.SCHEDULE: run_pb2.RUN_CAUSE_SCHEDULE,
-    Cause.TRIGGER: run_pb2.RUN_CAUSE_TRIGGER,
-    Cause.MISFIRE: run_pb2.RUN_CAUSE_MISFIRE,
-    Cause.AFTER: run_pb2.RUN_CAUSE_AFTER,
-    Cause.BACKFILL: run_pb2.RUN_CAUSE_BACKFILL,
-    Cause.EVENT: run_pb2.RUN_CAUSE_EVENT,
-}
-EVENT = {
-    EventKind.ATTEMPT_FAILED: run_pb2.EVENT_KIND_ATTEMPT_FAILED,
-    EventKind.DEAD_LETTER: run_pb2.EVENT_KIND_DEAD_LETTER,
-    EventKind.RECOVERED: run_pb2.EVENT_KIND_RECOVERED,
-    EventKind.ALERT_RAISED: run_pb2.EVENT_KIND_ALERT_RAISED,
-    EventKind.ALERT_CLEARED: run_pb2.EVENT_KIND_ALERT_CLEARED,
-}
-ATTEMPT_OUTCOME = {
-    AttemptOutcome.SUCCEEDED: run_pb2.ATTEMPT_OUTCOME_SUCCEEDED,
-    AttemptOutcome.FAILED: run_pb2.ATTEMPT_OUTCOME_FAILED,
-    AttemptOutcome.LEASE_EXPIRED: run_pb2.ATTEMPT_OUTCOME_LEASE_EXPIRED,
-    AttemptOutcome.RELEASED: run_pb2.ATTEMPT_OUTCOME_RELEASED,
-    AttemptOutcome.CANCELLED: run_pb2.ATTEMPT_OUTCOME_CANCELLED,
-}
+OVERLAP = to_proto(Overlap, job_pb2.OverlapPolicy)
+MISFIRE = to_proto(Misfire, job_pb2.MisfirePolicy)
+ON_EXCLUDED = to_proto(OnExcluded, job_pb2.OnExcluded)
+CONDITION = to_proto(Condition, job_pb2.AfterCondition)
+DST_GAP = to_proto(("skip", "next", "shift"), job_pb2.DstGap) | {"auto": 0}
+DST_FOLD = to_proto(("first", "second", "both"), job_pb2.DstFold) | {"auto": 0}
+OUTCOME = to_proto(Outcome, job_pb2.OccurrenceOutcome)
+RUN_STATE = to_proto(RunState, run_pb2.RunState)
+CAUSE = to_proto(Cause, run_pb2.RunCause)
+EVENT = to_proto(EventKind, run_pb2.EventKind)
+ATTEMPT_OUTCOME = to_proto(AttemptOutcome, run_pb2.AttemptOutcome)
 
 
 def put_time(field: Timestamp, time_ms: int | None) -> None:

@@ -13,6 +13,7 @@ from datetime import datetime
 
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Parent, Violations
+from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
 from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
@@ -27,15 +28,7 @@ _BEGINNING_MS = 0  # before every nominal time
 
 LOCAL_TIME_ALLOWED = "YYYY-MM-DDTHH:MM or YYYY-MM-DDTHH:MM:SS, without an offset"
 
-_FAULT = {
-    FaultKind.HOLE: job_pb2.AUDIT_FAULT_KIND_HOLE,
-    FaultKind.EXTRA: job_pb2.AUDIT_FAULT_KIND_EXTRA,
-    FaultKind.REPEATED: job_pb2.AUDIT_FAULT_KIND_REPEATED,
-    FaultKind.VERSION: job_pb2.AUDIT_FAULT_KIND_VERSION,
-    FaultKind.COUNT: job_pb2.AUDIT_FAULT_KIND_COUNT,
-    FaultKind.EXCLUSION: job_pb2.AUDIT_FAULT_KIND_EXCLUSION,
-    FaultKind.MATCHER: job_pb2.AUDIT_FAULT_KIND_MATCHER,
-}
+_FAULT = to_proto(FaultKind, job_pb2.AuditFaultKind)
 
 # One thread, so that concurrent audits cannot crowd out the event loop.
 _cross_checker = ThreadPoolExecutor(1, thread_name_prefix="audit")
