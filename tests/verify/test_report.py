@@ -132,7 +132,7 @@ def test_what_this_machine_cannot_do_is_skipped_counted_and_no_success(
 ) -> None:
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
     monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})
-    assert runner.main(["--scenario", "brief", "--seed", "1"]) == 1
+    assert runner.main(runner.Options(1, ["brief"])) == 1
     said = capsys.readouterr()
     found = json.loads(said.out)
     assert found["skipped"] == ["brief, seed 1: there is no such thing"]
@@ -152,8 +152,7 @@ def test_minutes_go_on_with_new_seeds_until_they_are_over(
         return _held(task.name, task.seed)
 
     monkeypatch.setattr(runner, "_hold", hold)
-    which = ["--scenario", "brief", "--scenario", "flood", "--seed", "7"]
-    assert runner.main([*which, "--minutes", "60"]) == 0
+    assert runner.main(runner.Options(7, ["brief", "flood"], minutes=60)) == 0
     assert asked == [("brief", 7), ("flood", 7), ("brief", 8)]
     assert json.loads(capsys.readouterr().out)["drills"] == 3
 
@@ -161,4 +160,4 @@ def test_minutes_go_on_with_new_seeds_until_they_are_over(
 def test_minutes_end_at_once_if_nothing_can_be_held(monkeypatch: pytest.MonkeyPatch) -> None:
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
     monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})
-    assert runner.main(["--scenario", "brief", "--minutes", "60"]) == 1
+    assert runner.main(runner.Options(1, ["brief"], minutes=60)) == 1

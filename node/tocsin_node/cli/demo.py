@@ -24,6 +24,4 @@ def demo(ctx: click.Context, settings: Settings, /, *, keep: bool, config: str |
     Examples:
       tocsin demo
     """
-    file = config or settings.config
-    arguments = ["-c", str(file)] if file else []
-    ctx.exit(main([*arguments, "--keep"] if keep else arguments))
+    ctx.exit(main(config or settings.config, keep=keep))

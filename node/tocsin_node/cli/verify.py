@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import secrets
+from typing import Any
+
 import click
 
 from tocsin.cli._numbers import Whole
-from tocsin_node.verify.runner import main
+from tocsin_node.verify.runner import Options, main
 from tocsin_node.verify.scenarios import SCENARIOS
 
 
@@ -29,23 +32,7 @@ from tocsin_node.verify.scenarios import SCENARIOS
 @click.option("--html", "html_file", metavar="FILE", help="Write an HTML report with charts.")
 @click.option("--keep", is_flag=True, help="Keep the temporary directories, with data and logs.")
 @click.pass_context
-def verify(
-    ctx: click.Context,
-    /,
-    *,
-    scenarios: tuple[str, ...],
-    everything: bool,
-    listing: bool,
-    seed: int | None,
-    seeds: int,
-    at_once: int,
-    minutes: float | None,
-    live: str | None,
-    namespace: str | None,
-    json_file: str | None,
-    html_file: str | None,
-    keep: bool,
-) -> None:
+def verify(ctx: click.Context, /, **flags: Any) -> None:
     """Inject faults into temporary local clusters and check Tocsin's guarantees.
 
     Starts real nodes and workers, then kills, freezes and partitions them under load. Checks the
@@ -65,22 +52,18 @@ def verify(
       tocsin verify --scenario leader-kills --scenario flood --minutes 30
       tocsin verify --live 127.0.0.1:7102 --minutes 5
     """
-    if live and (scenarios or everything or seeds > 1 or at_once > 1):
+    given = {name: value for name, value in flags.items() if value is not None}
+    options = Options(**{"seed": secrets.randbelow(10**6), **given})
+    if options.live and (
+        options.scenarios or options.everything or options.seeds > 1 or options.at_once > 1
+    ):
         raise click.UsageError("--live cannot be used with --scenario, --all, --seeds or --at-once")
-    if minutes and seeds > 1:
+    if options.minutes and options.seeds > 1:
         raise click.UsageError("--minutes cannot be used with --seeds")
-    if namespace and not live:
+    if options.namespace and not options.live:
         raise click.UsageError("--namespace needs --live")
-    known = sorted(SCENARIOS)
-    for name in scenarios:
-        if name not in known:
-            raise click.UsageError(f"unknown scenario {name}; choose from {', '.join(known)}")
-    arguments = [f"--scenario={name}" for name in scenarios]
-    arguments += ["--all"] * everything + ["--list"] * listing + ["--keep"] * keep
-    arguments += [] if seed is None else [f"--seed={seed}"]
-    arguments += [] if minutes is None else [f"--minutes={minutes}"]
-    arguments += [f"--live={live}"] if live else []
-    arguments += [f"--namespace={namespace}"] if namespace else []
-    arguments += [f"--json={json_file}"] if json_file else []
-    arguments += [f"--html={html_file}"] if html_file else []
-    ctx.exit(main([*arguments, f"--seeds={seeds}", f"--at-once={at_once}"]))
+    for name in options.scenarios:
+        if name not in SCENARIOS:
+            known = ", ".join(sorted(SCENARIOS))
+            raise click.UsageError(f"unknown scenario {name}; choose from {known}")
+    ctx.exit(main(options))

@@ -6,7 +6,6 @@ nothing. Data goes to standard output as one line of JSON, everything else to st
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import shutil
@@ -399,13 +398,12 @@ class Story:
         await asyncio.sleep(max(moment - time.monotonic(), 0))
 
 
-def main(argv: Sequence[str]) -> int:
+def main(config: str | Path | None, *, keep: bool) -> int:
     """Runs the demonstration; 0 only if the audit holds."""
-    options = _parse(argv)
     use_packaged_zones()
     console = Console(stderr=True, highlight=False, soft_wrap=True)
     folder = Path(tempfile.mkdtemp(prefix="tocsin-demo-"))
-    node_ids = tuple(endpoints(options.config).api) if options.config else DEFAULT_NODES
+    node_ids = tuple(endpoints(config).api) if config else DEFAULT_NODES
     scratch = Scratch(folder, node_ids, SETTINGS)
     _write_crontab(scratch)
     try:
@@ -430,7 +428,7 @@ def main(argv: Sequence[str]) -> int:
     )
     counts = {key: value for key, value in vars(verdict).items() if key != "faults"}
     print(json.dumps({**counts, **story, "ok": ok}), flush=True)
-    if ok and not options.keep:
+    if ok and not keep:
         shutil.rmtree(folder, ignore_errors=True)
     return 0 if ok else 1
 
@@ -461,13 +459,6 @@ def _holds(verdict: Verdict, story: dict[str, object]) -> bool:
         and bool(story["worker_frozen"])
         and story["failover_s"] is not None
     )
-
-
-def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tocsin demo")
-    parser.add_argument("-c", "--config", help="take the node ids from this cluster.yaml")
-    parser.add_argument("--keep", action="store_true", help="keep the scratch folder")
-    return parser.parse_args(argv)
 
 
 def _schedule(value: Cron | Every | At) -> Schedule:

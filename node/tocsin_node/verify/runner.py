@@ -7,11 +7,9 @@ skipped, counted and named.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import multiprocessing
-import random
 import secrets
 import shutil
 import tempfile
@@ -43,6 +41,24 @@ LIVE_MINUTES = 1.0
 
 
 @dataclass(frozen=True)
+class Options:
+    """The options of `tocsin verify`."""
+
+    seed: int
+    scenarios: Sequence[str] = ()
+    everything: bool = False
+    listing: bool = False
+    seeds: int = 1
+    at_once: int = 1
+    minutes: float | None = None
+    live: str = ""
+    namespace: str = ""
+    json_file: str = ""
+    html_file: str = ""
+    keep: bool = False
+
+
+@dataclass(frozen=True)
 class Task:
     """A drill that is to be held."""
 
@@ -64,11 +80,10 @@ class NotHeld:
         return f"{self.task.name}, seed {self.task.seed}: {self.why}"
 
 
-def main(argv: Sequence[str]) -> int:
-    """Holds what the flags ask for."""
-    options = _parse(argv)
+def main(options: Options) -> int:
+    """Runs the scenarios, and returns the exit code."""
     console = _console()
-    if options.list:
+    if options.listing:
         _list(console)
         return 0
     if options.live:
@@ -92,14 +107,14 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _plan(
-    options: argparse.Namespace, found: Sequence[Held | NotHeld], console: Console
+    options: Options, found: Sequence[Held | NotHeld], console: Console
 ) -> tuple[Iterator[Task], Callable[[], float]]:
     """Which drills are to be held, and about how many seconds the rest of them takes.
 
     Args:
         found: what has come of them so far; grows.
     """
-    names = list(SCENARIOS) if options.all else options.scenario or list(DEFAULT)
+    names = list(SCENARIOS) if options.everything else options.scenarios or DEFAULT
     began = time.monotonic()
 
     def task(name: str, seed: int) -> Task:
@@ -191,7 +206,7 @@ def _report(
     return held
 
 
-def _live(options: argparse.Namespace, console: Console) -> int:
+def _live(options: Options, console: Console) -> int:
     """On the cluster at an address: nothing outside one new namespace is touched."""
     use_packaged_zones()
     namespace = options.namespace or f"verify-{secrets.token_hex(4)}"
@@ -224,7 +239,7 @@ def _live_drill(  # noqa: PLR0917  # what is known first comes first
 
 def _finish(
     found: Sequence[Held | NotHeld],
-    options: argparse.Namespace,
+    options: Options,
     console: Console,
     *,
     took_s: float,
@@ -277,15 +292,15 @@ def write_reports(
     drills: Sequence[Held],
     everything: dict[str, object],
     not_held: Sequence[str],
-    options: argparse.Namespace,
+    options: Options,
     console: Console,
 ) -> None:
     """The files that were asked for."""
-    if options.json:
-        Path(options.json).write_text(json.dumps(everything, indent=1) + "\n")
-    if options.html:
-        Path(options.html).write_text(report.as_html(drills, not_held))
-        console.print(f"wrote the report to {options.html}")
+    if options.json_file:
+        Path(options.json_file).write_text(json.dumps(everything, indent=1) + "\n")
+    if options.html_file:
+        Path(options.html_file).write_text(report.as_html(drills, not_held))
+        console.print(f"wrote the report to {options.html_file}")
 
 
 def _table(rows: Sequence[Sequence[str]], *, right: Sequence[int]) -> Table:
@@ -311,20 +326,3 @@ def _console() -> Console:
 
 def _name(each: Held | NotHeld) -> str:
     return each.scenario.name if isinstance(each, Held) else each.task.name
-
-
-def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="tocsin verify")
-    parser.add_argument("--scenario", action="append", choices=sorted(SCENARIOS))
-    parser.add_argument("--all", action="store_true")
-    parser.add_argument("--list", action="store_true")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
-    parser.add_argument("--seeds", type=int, default=1)
-    parser.add_argument("--at-once", type=int, default=1)
-    parser.add_argument("--live")
-    parser.add_argument("--namespace")
-    parser.add_argument("--minutes", type=float)
-    parser.add_argument("--json")
-    parser.add_argument("--html")
-    parser.add_argument("--keep", action="store_true")
-    return parser.parse_args(argv)
