@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from tocsin._specs.times import show_local
-from tocsin.cli._values import DURATION
+from tocsin.cli._values import BOUND, DURATION
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -161,6 +161,19 @@ def stale_option(function: Function) -> Function:
         is_flag=True,
         help="Read from any node. The data may be out of date, but no quorum is needed.",
     )(function)
+
+
+def filter_option(noun: str, example: str) -> Callable[[Function], Function]:
+    text = f"Only {noun} that match all terms, such as '{example}'."
+    return click.option("--filter", "filter_", default="", metavar="TERMS", help=text)
+
+
+def range_options(from_help: str) -> Callable[[Function], Function]:
+    """--from and --to, for a range of occurrences."""
+    to_help = "End of the range, inclusive.  [default: the last processed occurrence]"
+    start = click.option("--from", "from_time", type=BOUND, metavar="TIME", help=from_help)
+    end = click.option("--to", "to_time", type=BOUND, metavar="TIME", help=to_help)
+    return lambda function: start(end(function))
 
 
 def labels_callback(

@@ -133,6 +133,14 @@ def note(message: str) -> None:
     click.echo(safe(message), err=True)
 
 
+def confirm(question: str, *, refusal: str = "") -> None:
+    """Asks on a terminal, and aborts on no. Elsewhere raises a usage error with `refusal`."""
+    if not sys.stdin.isatty():
+        usual = f"{question} pass --yes to confirm, or --dry-run to preview"
+        raise click.UsageError(refusal or usual)
+    click.confirm(question, abort=True, err=True)
+
+
 def fields(pairs: Iterable[tuple[str, str | list[str]]]) -> None:
     """Names and values, one pair per line, values aligned; a list is a value of several lines."""
     shown = [(title, [value] if isinstance(value, str) else value) for title, value in pairs]

@@ -15,7 +15,7 @@ from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
+from tocsin.cli._options import Settings, filter_option, global_options, pass_settings, stale_option
 from tocsin.cli._output import Column
 from tocsin.cli._values import ParamType
 from tocsin.schedule import duration
@@ -81,13 +81,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     names_of = _complete.queues if kind is QueueKind.QUEUE else _complete.limited_namespaces
 
     @group.command("list", short_help=f"List {noun}s.")
-    @click.option(
-        "--filter",
-        "filter_",
-        default="",
-        metavar="TERMS",
-        help="Only those that match all terms, such as 'paused=true limited=true'.",
-    )
+    @filter_option("those", "paused=true limited=true")
     @stale_option
     @global_options
     @pass_settings

@@ -21,6 +21,7 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
     cluster_options,
+    filter_option,
     global_options,
     pass_settings,
     stale_option,
@@ -63,13 +64,7 @@ def run() -> None:
 @click.option(
     "--queue", metavar="NAME", shell_complete=_complete.queues, help="Only runs in this queue."
 )
-@click.option(
-    "--filter",
-    "filter_",
-    default="",
-    metavar="TERMS",
-    help="Only runs that match all terms, such as 'label.team=pay ended>=2026-11-29T07:00:00Z'.",
-)
+@filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
 @stale_option
 @click.option(
     "--limit",
@@ -216,13 +211,7 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
 @run.command(short_help="Follow runs as they change.")
 @click.argument("job", default="", shell_complete=_complete.jobs)
 @click.option("--state", type=_STATES, help="Only runs in this state.")
-@click.option(
-    "--filter",
-    "filter_",
-    default="",
-    metavar="TERMS",
-    help="Only runs that match all terms, such as 'queue=slow label.team=pay'.",
-)
+@filter_option("runs", "queue=slow label.team=pay")
 @click.option(
     "--count",
     type=Whole(min=1),
@@ -524,7 +513,7 @@ def _sweep(
                 show(found, f"{done} {_runs(0)}")
                 return
             if found.matched_count > 1:
-                _confirm(f"{verb} {_runs(found.matched_count)}?")
+                _output.confirm(f"{verb} {_runs(found.matched_count)}?")
         result = change(
             client, progress=lambda so_far: _output.note(f"{_runs(so_far.changed_count)} so far")
         )
@@ -542,13 +531,6 @@ def _tell_jobs(found: WideChange) -> None:
     rest = found.matched_count - sum(found.matched_jobs.values())
     if rest and found.matched_jobs:
         click.echo(f"  {rest:>{width}}  of other jobs")
-
-
-def _confirm(question: str) -> None:
-    """Raises click.UsageError where nobody can answer."""
-    if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} pass --yes to confirm, or --dry-run to preview")
-    click.confirm(question, abort=True, err=True)
 
 
 def _runs(count: int) -> str:

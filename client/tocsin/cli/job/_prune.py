@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
-
-import click
 
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin.cli import _output
@@ -47,11 +44,9 @@ def confirm(obsolete: Sequence[Job], results: Sequence[JobResult], *, yes: bool)
             _output.note(f"plan: {'create' if result.created else 'update'} {result.name}")
     for job in obsolete:
         _output.note(f"plan: delete {job.name}")
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise click.UsageError("nothing was changed: pass --yes to apply this plan")
-    click.confirm("Apply this plan?", abort=True, err=True)
+    if not yes:
+        refusal = "nothing was changed: pass --yes to apply this plan"
+        _output.confirm("Apply this plan?", refusal=refusal)
 
 
 def delete(client: Client, obsolete: Sequence[Job], *, dry_run: bool) -> list[JobResult]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from datetime import datetime
 
@@ -12,8 +11,7 @@ from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli._values import BOUND
+from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.types import Backfill
 
 WATCH_EVERY_S = 1.0
@@ -22,20 +20,7 @@ ASK_ABOVE = 100  # occurrences
 
 @click.command(short_help="Run missed or skipped occurrences.")
 @click.argument("name", shell_complete=_complete.jobs)
-@click.option(
-    "--from",
-    "from_time",
-    type=BOUND,
-    metavar="TIME",
-    help="Start of the range; a date means midnight UTC.",
-)
-@click.option(
-    "--to",
-    "to_time",
-    type=BOUND,
-    metavar="TIME",
-    help="End of the range, inclusive.  [default: the last processed occurrence]",
-)
+@range_options("Start of the range; a date means midnight UTC.")
 @click.option(
     "--max-concurrent",
     type=Whole(1, 100),
@@ -117,7 +102,7 @@ def backfill(
                 _show(settings, counted, words)
                 return
             if counted.total_count > ASK_ABOVE and not yes:
-                _confirm(f"run {_times(counted.total_count)} of {counted.job}?")
+                _output.confirm(f"run {_times(counted.total_count)} of {counted.job}?")
             found = client.backfill(
                 name,
                 from_time,
@@ -157,9 +142,3 @@ def _words(found: Backfill) -> str:
 
 def _times(count: int) -> str:
     return f"{count} occurrence{('' if count == 1 else 's')}"
-
-
-def _confirm(question: str) -> None:
-    if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} pass --yes to confirm, or --dry-run to preview")
-    click.confirm(question, abort=True, err=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -71,9 +70,7 @@ def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
         _output.note(f"warning: {name} will no longer trigger {names}")
         return
     question = f"{names} would no longer be triggered; delete {name} anyway?"
-    if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} pass --yes to confirm")
-    click.confirm(question, abort=True, err=True)
+    _output.confirm(question, refusal=f"{question} pass --yes to confirm")
 
 
 @click.command(short_help="Pause a job's schedule.")

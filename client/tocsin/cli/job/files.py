@@ -30,6 +30,7 @@ from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
     Settings,
     cluster_options,
+    filter_option,
     global_options,
     labels_callback,
     pass_settings,
@@ -235,13 +236,7 @@ def diff(
 
 @click.command(short_help="Print jobs as YAML for `tocsin job apply`.")
 @click.argument("names", nargs=-1, metavar="[JOB...]", shell_complete=_complete.jobs)
-@click.option(
-    "--filter",
-    "filter_",
-    default="",
-    metavar="TERMS",
-    help="Only jobs that match all terms, such as 'label.team=pay'.",
-)
+@filter_option("jobs", "label.team=pay")
 @click.option("--full", is_flag=True, help="Include values that equal the cluster's defaults.")
 @cluster_options
 @pass_settings

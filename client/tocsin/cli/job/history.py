@@ -15,9 +15,9 @@ from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import parent_of
-from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
+from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
-from tocsin.cli._values import BOUND, INSTANT
+from tocsin.cli._values import INSTANT
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.types import (
     AuditFault,
@@ -38,20 +38,9 @@ _JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # of a namespace; a run may be 
 
 @click.command(short_help="Check for lost or duplicated occurrences.")
 @click.argument("name", required=False, default="", shell_complete=_complete.jobs)
-@click.option(
-    "--from",
-    "from_time",
-    type=BOUND,
-    metavar="TIME",
-    help="Audit occurrences after this time; a date means midnight UTC.  [default: as far "
-    "back as can be recomputed]",
-)
-@click.option(
-    "--to",
-    "to_time",
-    type=BOUND,
-    metavar="TIME",
-    help="End of the range, inclusive.  [default: the last processed occurrence]",
+@range_options(
+    "Audit occurrences after this time; a date means midnight UTC.  [default: as far "
+    "back as can be recomputed]"
 )
 @stale_option
 @global_options

@@ -13,12 +13,13 @@ from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
     Settings,
+    filter_option,
     global_options,
     pass_settings,
+    range_options,
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli._values import BOUND
 from tocsin.cli.job._summary import (
     shown_after,
     shown_next,
@@ -37,14 +38,7 @@ WATCH_EVERY_S = 2.0
 
 @click.command("list", short_help="List jobs.")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
-@click.option(
-    "--filter",
-    "filter_",
-    default="",
-    metavar="TERMS",
-    help="Only jobs that match all terms, such as 'label.team=pay paused=true alert=true "
-    "dead_letters=true'.",
-)
+@filter_option("jobs", "label.team=pay paused=true alert=true dead_letters=true")
 @click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
 @stale_option
 @global_options
@@ -239,20 +233,7 @@ def _shown_payload(job: Job) -> str:
 
 @click.command(short_help="Show the outcome of each occurrence.")
 @click.argument("name", shell_complete=_complete.jobs)
-@click.option(
-    "--from",
-    "from_time",
-    type=BOUND,
-    metavar="TIME",
-    help="Start of the range; a date means midnight UTC.  [default: the oldest record]",
-)
-@click.option(
-    "--to",
-    "to_time",
-    type=BOUND,
-    metavar="TIME",
-    help="End of the range, inclusive.  [default: the last processed occurrence]",
-)
+@range_options("Start of the range; a date means midnight UTC.  [default: the oldest record]")
 @stale_option
 @global_options
 @pass_settings
