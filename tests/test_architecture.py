@@ -7,11 +7,13 @@ rule which stopped finding anything would be noticed.
 from __future__ import annotations
 
 import ast
+import graphlib
 import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import grimp
 import pytest
 
 import tocsin
@@ -118,6 +120,22 @@ def test_the_client_does_not_need_the_node() -> None:
         if _inside(module, "tocsin_node")
     ]
     assert offences == []
+
+
+def test_imports_form_no_circle() -> None:
+    """Counts imports inside functions too, but not those under TYPE_CHECKING."""
+    graph = grimp.build_graph(
+        "tocsin", "tocsin_node", exclude_type_checking_imports=True, cache_dir=None
+    )
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert "tocsin_node.config" in imports["tocsin.cli._bridge"]
+    graphlib.TopologicalSorter(imports).prepare()  # its CycleError names the modules
+
+
+def test_only_the_lazy_group_imports_commands_by_name() -> None:
+    """Neither mypy nor the import contracts can follow a string."""
+    paths = [*_modules(ROOT / "client" / "tocsin" / "cli"), *_modules(NODE / "cli")]
+    assert [path.name for path in paths if "import_module" in path.read_text()] == ["_lazy.py"]
 
 
 def test_all_is_sorted_and_complete() -> None:
