@@ -6,9 +6,8 @@
     70  had to stop: the state machine raised, the disk failed, or a bug showed
 
 Everything it says goes to stderr: what stops it as one line `error: ...` with the fix, and, once
-the node answers calls, one line `node n1 ready: ...`; or, when its folder is new and peers knew it
-with another, `error: node n1 is refused ...`, and it stays so. Refuses to run under another event
-loop.
+the node answers calls, one line `node n1 ready: ...`. If a peer refuses its new folder, it prints
+`error: node n1 is refused ...` and exits with 70.
 """
 
 from __future__ import annotations
@@ -29,9 +28,11 @@ from tocsin._transport import discovery
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
-from tocsin_node.raft.engine import Engine, RaftError, StartRefused
-from tocsin_node.raft.errors import OPERATOR_ERRORS, NodeRemoved
+from tocsin_node.raft.engine import Engine, LeaderEvent, RaftError, StartRefused
+from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
 from tocsin_node.raft.startup import check_start
+from tocsin_node.raft.storage.datadir import forget_refusal
+from tocsin_node.recovery import founding
 from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor
@@ -67,12 +68,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         folder, can_grow = config.node_data_dir(flags.node), config.auth is not None
         rejoin = check_start(folder, flags.node, config.founder_ids, flags.start, can_grow=can_grow)
-        return asyncio.run(_run(config, flags.node, rejoin=rejoin))
+        new_cluster = flags.start == "new-cluster"
+        if new_cluster:
+            forget_refusal(folder)
+        elif not rejoin:
+            founding.check(config, flags.node, now_ms=HostClock().wall_ms())
+        return asyncio.run(_run(config, flags.node, rejoin=rejoin, new_cluster=new_cluster))
     except (StartRefused, RaftError) as error:
         return _refuse(error, EXIT_NOT_STARTED)
 
 
-async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
+async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool) -> int:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     serve_poller_eagerly(loop)
@@ -86,7 +92,17 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
         loop.call_later(REMOVED_LINGER_S, stop.set)
 
     gc_tuning.none_while_loading()
-    server = Server(config, node_id, on_fatal=on_fatal, rejoin=rejoin)
+    in_force = founding.waived(config) if new_cluster else config
+    server = Server(in_force, node_id, on_fatal=on_fatal, rejoin=rejoin)
+    has_had_leader = False
+
+    def record_founding(event: LeaderEvent) -> None:
+        nonlocal has_had_leader
+        if event.leader_id is not None and not has_had_leader:
+            has_had_leader = True
+            loop.run_in_executor(None, founding.record, config, node_id)
+
+    server.group.engine.subscribe(record_founding)
     await server.start()
     node = server.node
     gc_tuning.set_thresholds()
@@ -102,11 +118,8 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     supervising = asyncio.create_task(web.supervise())
     dashboard = f" web {node.web_url}" if node.web_address else ""
     addresses = f"api {node.api_address} raft {node.raft_address}{dashboard} pid {os.getpid()}"
-    fault = await _first_contact(server.group.engine)
-    said = f"node {node.id} ready: {addresses}"
-    if fault:
-        said = f"error: node {node.id} is refused by its peers and cannot join the cluster: {fault}"
-    print(said, file=sys.stderr, flush=True)
+    await _first_contact(server.group.engine)
+    print(f"node {node.id} ready: {addresses}", file=sys.stderr, flush=True)
     await stop.wait()
     # A second signal ends the process at once, should the stop hang.
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -120,30 +133,25 @@ async def _run(config: Config, node_id: str, *, rejoin: bool) -> int:
     return EXIT_OK
 
 
-async def _first_contact(engine: Engine) -> str:
-    """What peers have against a folder that was made by this start; empty if nothing is known.
+async def _first_contact(engine: Engine) -> None:
+    """Gives peers time to refuse a folder that this start made, before the node reports ready.
 
-    Waits until one has linked or refused, and not long: at its first start a cluster may be alone.
+    The wait is short, because the other founders may not have started yet.
     """
     if not engine.has_new_folder or not engine.has_vote or not engine.peer_status():
-        return ""
+        return
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(FIRST_CONTACT_S):
             # Once in a node's life: links and refusals have no event of their own.
-            while not _has_met(engine):  # noqa: ASYNC110
+            while engine.leader_id is None:  # noqa: ASYNC110
                 await asyncio.sleep(FIRST_CONTACT_POLL_S)
-    return engine.folder_fault
-
-
-def _has_met(engine: Engine) -> bool:
-    # A link alone proves nothing: a peer that refuses this node says so after it has linked.
-    return bool(engine.folder_fault) or engine.leader_id is not None
 
 
 def _die(error: BaseException) -> NoReturn:
     """Ends the process where it stands: nothing after a fatal error may still be acknowledged."""
     log.critical("fatal: %s", error, exc_info=None if isinstance(error, OPERATOR_ERRORS) else error)
-    print(f"error: node stopped: {error}", file=sys.stderr, flush=True)
+    prefix = "" if isinstance(error, FolderRefused) else "node stopped: "
+    print(f"error: {prefix}{error}", file=sys.stderr, flush=True)
     logging.shutdown()
     os._exit(EXIT_FATAL)
 
@@ -176,7 +184,7 @@ def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
     for flag, text in (
         ("rejoin", "rejoin the cluster with an empty data directory after losing the old one"),
         ("join", "join a running cluster as a new member"),
-        ("new-cluster", "create a cluster of one node that has auth: enabled"),
+        ("new-cluster", "create a cluster from an empty data directory; first start only"),
     ):
         start.add_argument(f"--{flag}", dest="start", action="store_const", const=flag, help=text)
     parser.add_argument("--log-level", choices=LEVELS, help="override the cluster file's log.level")

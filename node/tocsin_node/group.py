@@ -162,6 +162,7 @@ def _raft_options(config: Config) -> RaftOptions:
         max_batch_ops=config.raft.batch_operations,
         max_batch_bytes=config.raft.batch_bytes,
         can_grow=config.auth is not None,
+        found_with_all=config.raft.found_before is not None,
     )
 
 

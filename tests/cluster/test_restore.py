@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import PATIENCE_S, Cluster
 from tocsin import ApiError, AsyncClient, AttemptOutcome, Job, Run, RunState
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -104,7 +105,7 @@ async def test_a_node_that_lost_its_disk_is_refused_and_told_how_to_come_back(
             return f"error: node {lost} is refused by its peers" in three.scratch.tail(lost, 100)
 
         await three.until("it says on its last line that it is refused", says_so)
-        three.scratch.kill(lost)
+        assert await asyncio.to_thread(three.scratch.processes[lost].wait, PATIENCE_S) == 70
         three.scratch.start_node(lost, "--rejoin")
 
         async def has_its_vote() -> bool:

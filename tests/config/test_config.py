@@ -213,7 +213,8 @@ logs: {level: info}
         "5m, 1h, 7d",
         "raft.electon_timeout: got an unknown key, expected one of profile, election_timeout, "
         "heartbeat_interval, max_clock_skew, certs, segment, snapshot_every, disk_reserve, "
-        "disk_min_free, batch_operations, batch, first_index; did you mean election_timeout?",
+        "disk_min_free, batch_operations, batch, first_index, found_before; "
+        "did you mean election_timeout?",
         "scheduler.overlap: got 'queue_two', expected queue_one, queue_all, skip, allow or "
         "cancel_running",
         "leases: got '30s', expected the keys default, heartbeats_per_lease",
@@ -446,7 +447,7 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
         "TOCSIN_LOG__..., TOCSIN_WEB__...",
         "raft.profil: got an unknown key, expected one of profile, election_timeout, "
         "heartbeat_interval, max_clock_skew, certs, segment, snapshot_every, disk_reserve, "
-        "disk_min_free, batch_operations, batch, first_index; did you mean profile?",
+        "disk_min_free, batch_operations, batch, first_index, found_before; did you mean profile?",
         "log.level: got nothing, expected debug, info, warning or error",
     ]
 

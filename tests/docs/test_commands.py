@@ -179,7 +179,10 @@ def test_recovery_page(page):
     run("tocsin job create after --command true")
     for node in page.cluster.node_ids:
         page.stop(node)
-    page.through("tocsin restore")
+    printed = page.through("tocsin restore")
+    at, incarnation = re.findall(r"(?:continues at|incarnation) (\w+)", printed)
+    for node in ("n2", "n3"):
+        run(f"tocsin restore monday.tocsin --at {at} --incarnation {incarnation} --node {node}")
     for node in page.cluster.node_ids:
         page.cluster.start_node(node)
     page.up_to("mv data/n3")

@@ -176,10 +176,10 @@ async def test_a_cluster_is_rebuilt_from_one_survivor(cluster, client):
 
     printed = cluster.shell(
         "cd a.example; mv tocsin/data data.old\n"
-        "tocsin restore survivor.tocsin -c tocsin/cluster.yaml --node n1 2>&1"
+        "tocsin restore from-n1.tocsin -c tocsin/cluster.yaml --node n1 2>&1"
     )
     for node, command in re.findall(r"of (n\d), run: (.*)", printed):
-        cluster.shell(f"cd {HOSTS[node]}; cp ../a.example/survivor.tocsin .; {command}")
+        cluster.shell(f"cd {HOSTS[node]}; cp ../a.example/from-n1.tocsin .; {command}")
     cluster.start()
     await until_all_accept(cluster, client)
     assert {job.name: job.etag async for job in client.list_jobs()} == jobs

@@ -393,7 +393,8 @@ async def test_a_wiped_disk_does_not_come_back_under_its_old_id(new_cluster, cap
     shutil.rmtree(cluster.folder / wiped)
     await cluster.start(wiped)
     others = [m for i, m in cluster.members.items() if i != wiped]
-    await cluster.until(lambda: all(m.transport.refusals[Refusal.OTHER_FOLDER] for m in others))
+    await cluster.until(lambda: cluster.members[wiped].fatal)
+    assert any(m.transport.refusals[Refusal.OTHER_FOLDER] for m in others)
     await leader.engine.propose(b"k=w")
     assert cluster.members[wiped].values == {}
     assert cluster.members[wiped].engine.term == 0

@@ -72,8 +72,8 @@ async def test_what_a_refused_first_start_made_counts_as_empty_and_nothing_else_
     first, second = names(await cluster.followers())
     await leader.engine.propose(b"k=v")
     refused = await lose_disk(cluster, first)
-    await cluster.until(lambda: refused.engine.folder_fault)
-    assert f"tocsin node --node {first} --rejoin" in refused.engine.folder_fault
+    await cluster.until(lambda: refused.fatal)
+    assert f"tocsin node --node {first} --rejoin" in str(refused.fatal[0])
     assert refused.engine.has_new_folder
     await cluster.stop(first)
     refused_folder = json.loads((cluster.folder / first / "identity.json").read_text())["folder"]

@@ -248,6 +248,7 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         self._on_fatal = _["on_fatal"]
         self._identity = _["identity"]
         self.rejoining: set[str] = set()
+        self.other_restores: dict[str, str] = {}
 
     def introduce_as(self, identity: Any) -> None:
         self._identity = identity
@@ -322,6 +323,8 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         (self.rejoining.add if hello["rejoining"] else self.rejoining.discard)(peer_id)
         self._linked.add(peer_id)
         self.on_link(peer, None)
+        if not hello["rejoining"]:
+            self.on_accepted(peer)
         self._onNodeConnected(peer)
 
     def ended(self, peer_id: str) -> None:

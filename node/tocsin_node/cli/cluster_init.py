@@ -55,7 +55,8 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     for node_id, host in hosts.items():
         click.echo(f"  scp -r {quote(str(folder / node_id))} {quote(f'{host}:{homes[node_id]}')}")
     first = " --new-cluster" if len(hosts) == 1 and source is None else ""
-    click.echo("\nStart the nodes:")
+    soon = f", all of them within {provision.FOUNDING_DAYS} days" if len(hosts) > 1 else ""
+    click.echo(f"\nStart the nodes{soon if source is None else ''}:")
     for node_id, host in hosts.items():
         file = f"{homes[node_id]}/cluster.yaml"
         click.echo(f"  tocsin node -c {file} --node {node_id}{first}  # on {host}")

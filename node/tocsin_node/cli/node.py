@@ -19,7 +19,9 @@ from tocsin_node.cli.up import node_arguments
 )
 @click.option("--join", is_flag=True, help="Join a running cluster as a new member.")
 @click.option(
-    "--new-cluster", is_flag=True, help="Create a cluster of one node with auth; first start only."
+    "--new-cluster",
+    is_flag=True,
+    help="Create a cluster from an empty data directory; first start only.",
 )
 @config_option
 @pass_settings

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from tocsin._transport.addresses import is_loopback, split_address
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import READABLE_FILE
@@ -72,8 +73,9 @@ def restore(
     workers from before the restore are rejected. Changes made after the backup are lost;
     occurrences due since then run late.
 
-    All nodes must start from identical data. On several machines, restore one node first, then pass
-    the --at and --incarnation values that it prints on each other machine.
+    All nodes must start from identical data. On several machines, restore one node first, then copy
+    the same file to each other machine and pass the --at and --incarnation values that it printed.
+    A different file is refused.
 
     \b
     Examples:
@@ -89,6 +91,16 @@ def restore(
         known = ", ".join(config.node_ids)
         raise click.UsageError(f"{settings.cluster_file} has no node {node!r}; it lists {known}")
     made, plan = _make(config, node, backup, floor=floor, at=at, incarnation=incarnation)
+    hosts = {
+        split_address(each.raft_address)[0]
+        for each in config.nodes
+        if not is_loopback(each.raft_address)
+    }
+    if node == ALL and len(hosts) > 1 and at is None:
+        _output.note(
+            "warning: separate restores do not form a cluster; on the other hosts, use this file"
+            f" and add: --at {plan.at} --incarnation {plan.incarnation} --node ID"
+        )
     again = ["tocsin", "restore", str(backup), "-c", str(settings.cluster_file)]
     again += ["--at", str(plan.at), "--incarnation", plan.incarnation, "--node"]
     _output.show_object(
@@ -138,5 +150,7 @@ def _tell(
             click.echo(f"  {_output.safe(name)}")
         if len(plan.in_flight) > SHOWN:
             click.echo("  and more: tocsin cluster status -o json, once the cluster is up")
+    if missing:
+        _output.note(f"copy {plan.backup} from this machine to the others; no other file will do")
     for node_id in missing:
         _output.note(f"on the machine of {node_id}, run: {shlex.join([*again, node_id])}")

@@ -31,6 +31,7 @@ from tocsin_node.config._values import (
     read_folder,
     read_hashes,
     read_host_names,
+    read_instant,
     read_listen,
     read_log_index,
     read_name,
@@ -222,6 +223,12 @@ class RaftConfig(Section):
         description="First log index, up to 2^60. Fencing tokens are log indexes, so set this "
         "above the tokens of any earlier cluster that used the same targets. Read "
         "only when a data directory is created.",
+    )
+    found_before: Annotated[str, BeforeValidator(read_instant)] | None = Field(
+        default=None,
+        description="Makes founding a one-time event. Nodes on empty data directories create the "
+        "cluster only before this time, only once, and only when all of them are connected, "
+        "unless they are started with `--new-cluster`. `tocsin cluster init` sets it 7 days ahead.",
     )
 
     @model_validator(mode="before")

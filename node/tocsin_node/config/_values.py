@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 
 from tocsin._input import durations
 from tocsin._input.tree import shown
@@ -84,6 +86,14 @@ def read_log_index(value: object) -> int:
     if not _INDEX.fullmatch(text) or not 1 <= int(text) <= FIRST_INDEX_MAX:
         raise ValueError(mismatch(value, f"a log index from 1 to {FIRST_INDEX_MAX}"))
     return int(text)
+
+
+def read_instant(value: object) -> str:
+    """Checks a time with a UTC offset, and returns it as written."""
+    with contextlib.suppress(ValueError):
+        if isinstance(value, str) and len(value) <= 40 and datetime.fromisoformat(value).tzinfo:
+            return value
+    raise ValueError(mismatch(value, "a time with an offset such as 2026-01-31T12:00:00Z"))
 
 
 def read_factor(value: object) -> float:

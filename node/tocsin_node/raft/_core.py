@@ -23,6 +23,7 @@ from pysyncobj.version import VERSION
 
 from tocsin_node.raft._clock import DISK_LOW, ClockPings, Fitness, NodeClock
 from tocsin_node.raft._configuration_log import ConfigurationLog
+from tocsin_node.raft._founding import Founding
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._prevote import PreVote
@@ -109,6 +110,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         configurations: ConfigurationLog,
         journal: Journal,
         guard: RollbackGuard,
+        founding: Founding,
         poller: LoopPoller,
         transport: Transport,
         hooks: Hooks,
@@ -127,6 +129,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self.clocks = None if clock is None else ClockPings(self, members, clock, fitness=fitness)
         self._journal = journal
         self._guard = guard
+        self.founding = founding
         self._replication = ReplicationMonitor(self.now())
         self._connect_until = self.now() + election_timeout_ms[0] / 1000
         self._hooks = hooks
@@ -207,6 +210,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         transport.hello_fields = guard.hello_fields
         transport.check_hello = self._check_hello
         transport.on_link = self._on_link
+        transport.on_accepted = founding.accepted_by
+        transport.on_refused = founding.refused_by
         self.addOnTickCallback(hooks.after_send)
 
     # Asked by the engine and the rules. Methods, not properties: the library's constructor reads
@@ -378,6 +383,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def replication_fault(self, node: PeerNode) -> str:
         """Why a peer is not storing the log; empty if it is, or if it is merely down."""
         if not self.is_connected(node):
+            if reason := self._links.other_restores.get(node.id):
+                return f"{reason}; restore all nodes from one file, with one --incarnation"
             loss = self._guard.refused.get(node.id)
             return lost_data(node.id, loss) if loss else ""
         if not self.is_leader():
@@ -576,6 +583,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         is_voter = self.members.own.id in self.members.voters
         if self.rejoin.rejoining or self._journal.blocked or not is_voter:
             self.forget_leader()
+            return False
+        if not self.founding.may_stand():
             return False
         return bool(self._SyncObj__transferInProgress) or self._prevote.may_stand()
 

@@ -70,6 +70,8 @@ class Hello(TypedDict):
     `rejoining`: its disk was lost, and it has no vote. `first_index`: where its log was made to
     start; 0: not known. `members`: the founders' ids, in order. `log` and `stored` (as in Ping)
     describe the sender's disk; `expects` is its record of the receiver's (see _rollback.py).
+    `backup` identifies the file that the cluster was restored from. `new`: the sender waits for a
+    first message as proof that it was accepted (see _founding.py).
     """
 
     protocol: Count
@@ -86,13 +88,19 @@ class Hello(TypedDict):
     log: NotRequired[LogState]
     stored: NotRequired[Count]
     expects: NotRequired[Progress]
+    backup: NotRequired[ShortText]
+    new: NotRequired[bool]
 
 
 class Refused(TypedDict):
-    """Said once before closing, so that both logs name the reason."""
+    """Sent once before closing, so that both logs name the reason.
+
+    `established`: the sender has taken part in a cluster, or was restored from a backup.
+    """
 
     reason: ShortText
     detail: Annotated[str, msgspec.Meta(max_length=1024)]
+    established: NotRequired[bool]
 
 
 class AppendEntries(TypedDict):

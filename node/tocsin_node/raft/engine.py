@@ -25,6 +25,7 @@ from tocsin_node.raft._clock import DISK_LOW, Fitness, NodeClock
 from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._core import REGULAR, RaftCore
 from tocsin_node.raft._deadlines import Deadlines
+from tocsin_node.raft._founding import Founding
 from tocsin_node.raft._leader_transfer import HANDOVER_TIMEOUT_S, Handover
 from tocsin_node.raft._membership import MembershipChanges
 from tocsin_node.raft._poller import LoopPoller
@@ -290,6 +291,14 @@ class Engine:
                 journal=self._journal,
                 poller=self._poller,
                 guard=self._guard,
+                founding=Founding(
+                    self._folder,
+                    self.members,
+                    needs_all=self._options.found_with_all,
+                    patience_s=2 * self._options.election_timeout_ms[1] / 1000,
+                    now=self._loop.time,
+                    term=self._journal.getCurrentTerm,
+                ),
                 transport=self._transport,
                 hooks=_CoreHooks(self),
                 election_timeout_ms=self._options.election_timeout_ms,
@@ -526,11 +535,6 @@ class Engine:
         return self._core is None or not self._core.rejoin.rejoining
 
     @property
-    def folder_fault(self) -> str:
-        """What the last peer said that refused this node for its data folder; empty if none did."""
-        return "" if self._transport is None else self._transport.folder_fault
-
-    @property
     def has_new_folder(self) -> bool:
         """Whether the data folder was made by this start."""
         return self._folder is not None and self._folder.incarnation.starts == 1
@@ -569,6 +573,8 @@ class Engine:
             folder.rejoining,
             folder.first_index,
             tuple(sorted(self.members.founding.voters)),
+            folder.backup,
+            folder.is_new,
         )
 
     def _on_admitted(self) -> None:

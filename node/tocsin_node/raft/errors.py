@@ -12,6 +12,7 @@ RaftError
   StartRefused         the node must not start
     AddressInUse  AddressRefused  DataDirInUse  WrongDataDir  UnsupportedCore  TlsRefused
     NodeRemoved        the cluster has removed this node
+    FolderRefused      a peer has refused this node's new data folder
     FileDamaged
       JournalDamaged   the journal on disk is not what was written
       SnapshotDamaged  nor is a snapshot, and the journal does not reach back to an older one
@@ -123,6 +124,15 @@ class NodeRemoved(StartRefused):
         super().__init__(
             f"node {node_id} was removed from the cluster; to use this host again, add it under a"
             " new id"
+        )
+
+
+class FolderRefused(StartRefused):
+    """A peer has shown that this node's new data folder does not belong to its cluster."""
+
+    def __init__(self, node_id: str, reason: str) -> None:
+        super().__init__(
+            f"node {node_id} is refused by its peers and cannot join the cluster: {reason}"
         )
 
 

@@ -36,6 +36,7 @@ class RaftOptions:
         snapshot_every_entries, snapshot_every_bytes: a snapshot is taken after so much log; should
             be equal on all nodes, since it is then that they compare their states.
         can_grow: whether the group may have members that its founders do not know.
+        found_with_all: whether the first election waits until every founder has connected.
     """
 
     election_timeout_ms: tuple[int, int] = (500, 1000)
@@ -55,6 +56,7 @@ class RaftOptions:
     snapshot_every_entries: int = 100_000
     snapshot_every_bytes: int = 64 * 1024 * 1024
     can_grow: bool = False
+    found_with_all: bool = False
 
     def __post_init__(self) -> None:
         low, high = self.election_timeout_ms

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from tocsin_node.raft.errors import StartRefused
-from tocsin_node.raft.storage.datadir import IDENTITY_NAME
+from tocsin_node.raft.storage.datadir import IDENTITY_NAME, is_new
 
 StartFlag = Literal["join", "rejoin", "new-cluster"] | None
 
@@ -22,7 +22,7 @@ def check_start(
         raise StartRefused("--join needs auth: in the cluster file")
     if flag in ("join", "rejoin"):
         return empty or flag == "rejoin"
-    if flag == "new-cluster" and not empty:
+    if flag == "new-cluster" and not is_new(folder):
         raise StartRefused(f"data folder {folder} is not empty: start without --new-cluster")
     if empty and node_id not in founders:
         raise StartRefused(

@@ -62,6 +62,7 @@ UNLINKED_WARNING_S = 5.0
 # Retry periods for which the lesser id leaves the call to the greater one.
 LESSER_WAITS = 3
 
+_KEEP_ALIVE = _frames.encode({"type": "ping", "term": 0, "round": 0})
 _TLS_HANDSHAKE = 0x16
 # OpenSSL's numbers for what is wrong with a certificate.
 _X509_NOT_YET_VALID, _X509_EXPIRED = 9, 10
@@ -89,6 +90,7 @@ class Refusal(enum.Enum):
     UNKNOWN_NODE = "its node id is not in this cluster's configuration"
     REMOVED = "it was removed from the cluster"
     OTHER_INCARNATION = "it comes from a different backup restore"
+    OTHER_BACKUP = "it was restored from a different backup file"
     OTHER_START = "its log has a different first index"
     OTHER_MEMBERS = "it was started with a different list of nodes"
     OTHER_FOLDER = "it has lost its data folder or an older copy is in its place"
@@ -103,6 +105,13 @@ class Refusal(enum.Enum):
     REFUSED_US = "it refused this node"
 
 
+# The two ends belong to different foundings or restores of a cluster with this id.
+_OTHER_ORIGIN = {
+    "OTHER_INCARNATION", "OTHER_BACKUP", "OTHER_START", "OTHER_MEMBERS", "UNKNOWN_NODE",
+}  # fmt: skip
+_OTHER_RESTORE = {"OTHER_INCARNATION", "OTHER_BACKUP"}
+
+
 @dataclass(frozen=True)
 class Identity:
     """What this node says of itself.
@@ -112,6 +121,7 @@ class Identity:
         rejoining: its disk was lost, and it has no vote.
         first_index: where its log was made to start; 0: not known.
         members: the founders' ids, in order; nodes with other ones count other majorities.
+        backup, new: see DataDir.
     """
 
     name: NodeName
@@ -120,6 +130,8 @@ class Identity:
     rejoining: bool = False
     first_index: int = 0
     members: tuple[str, ...] = ()
+    backup: str = ""
+    new: bool = False
 
 
 class PeerMemory(Protocol):
@@ -127,7 +139,7 @@ class PeerMemory(Protocol):
 
     def peer(self, node_id: str) -> Incarnation | None: ...
     def remember_peer(self, node_id: str, met: Incarnation) -> None: ...
-    def adopt_cluster(self, incarnation: str) -> None: ...
+    def adopt_cluster(self, incarnation: str, backup: str) -> None: ...
 
 
 @dataclass(frozen=True)
@@ -156,10 +168,13 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         hello_fields: returns extra fields of the hello for a node id.
         check_hello: returns what a peer has lost, which refuses it. An exception ends the node.
         on_link: called when a peer has been welcomed.
+        on_accepted: called when a peer that has a vote has welcomed this node.
+        on_refused: called with a peer's id and a reason that shows that this node's folder is not
+            the one that the peer's cluster expects. An exception ends the node.
         refusals: how often which fault was met.
         schemas: what each peer that was linked since the start said it understands, by node id.
         rejoining: peers that said on their newest link that they have no vote.
-        folder_fault: what the last peer said that refused this node's folder; empty if none did.
+        other_restores: why a peer is not from this node's restore, by id, until it is linked.
 
     Args:
         tls: contexts for the listening and the calling side; None for plaintext.
@@ -184,13 +199,15 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._schema = schema
         self.schemas: dict[str, int] = {}
         self.rejoining: set[str] = set()
-        self.folder_fault = ""
+        self.other_restores: dict[str, str] = {}
         self._members = members
         self._memory = memory
         self._poller = poller
         self.receive: Callable[[PeerNode, Message], None] = _ignore
         self.outgoing: Callable[[PeerNode, Message], bool] = lambda node, message: True
         self.on_link: Callable[[PeerNode, Incarnation], None] = _ignore
+        self.on_accepted: Callable[[PeerNode], None] = lambda node: None
+        self.on_refused: Callable[[str, str], None] = lambda node_id, reason: None
         self.hello_fields: Callable[[str], Message] = lambda node_id: {}
         self.check_hello: Callable[[PeerNode, Message], str] = lambda node, hello: ""
         self._on_fatal = on_fatal
@@ -366,6 +383,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 # An older copy stops when it sees what it has lost, so no other peer accepts it.
                 self._answer_hello(link, hello["node_id"])
             self.refuse(link, *fault, tell=True)
+            if self._tls is None or link.certified == self._name_of(hello["node_id"]):
+                self._note_origin(hello["node_id"], fault[0].name, _is_established(hello), fault[1])
             return
         peer = self._members.node(hello["node_id"])
         incarnation = _incarnation(hello)
@@ -391,6 +410,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._links[peer.id] = link
         self.on_link(peer, incarnation)
         self._onNodeConnected(peer)
+        self.other_restores.pop(peer.id, None)
+        if hello.get("new", False):
+            link.send(_KEEP_ALIVE)
 
     def _is_crossing(self, link: _Link, peer: PeerNode, incarnation: Incarnation) -> bool:
         """Whether both ends called at once and this is the lesser id's call, which loses."""
@@ -402,15 +424,35 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         return own.expected is peer and own.incarnation == incarnation and own.is_lively()
 
     def refused_by(self, link: _Link, message: Message) -> None:
-        """Handles a peer's refusal. Raises NodeRemoved, which ends this node."""
-        own = self._identity.name
-        if message["reason"] == Refusal.OTHER_FOLDER.name:
-            self.folder_fault = str(message["detail"])
-        self.refuse(link, Refusal.REFUSED_US, f"{message['reason']}: {message['detail']}")
+        """Handles a peer's refusal. Raises NodeRemoved or FolderRefused, which end this node."""
+        reason, detail = message["reason"], message["detail"]
+        self.refuse(link, Refusal.REFUSED_US, f"{reason}: {detail}")
         # Only a peer that has read this node's hello knows that it means this node.
         peer = link.node or link.expected
-        if message["reason"] == Refusal.REMOVED.name and peer is not None and link.certified:
-            raise NodeRemoved(own.node_id)
+        if peer is None:
+            return
+        if reason == Refusal.REMOVED.name and link.certified:
+            raise NodeRemoved(self._identity.name.node_id)
+        if reason == Refusal.OTHER_FOLDER.name:
+            self.on_refused(peer.id, f"that {detail}")
+        # Older releases do not send the field. A new folder differs only from a restored one.
+        established = message.get("established", reason in _OTHER_RESTORE)
+        self._note_origin(peer.id, reason, established, detail)
+
+    def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
+        """Handles a mismatch that either end has found."""
+        if reason in _OTHER_RESTORE:
+            self.other_restores[peer_id] = Refusal[reason].value
+        if reason in _OTHER_ORIGIN and established:
+            self.on_refused(
+                peer_id,
+                f"an existing cluster that this node does not match ({reason}: {detail}); check"
+                " the cluster file, then restore the same backup or start on an empty folder with:"
+                f" tocsin node --node {self._identity.name.node_id} --rejoin",
+            )
+
+    def _name_of(self, node_id: str) -> NodeName:
+        return NodeName(self._identity.name.cluster_id, node_id)
 
     def _answer_hello(self, link: _Link, node_id: str) -> None:
         if link.expected is None:
@@ -443,6 +485,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             "rejoining": self._identity.rejoining,
             "first_index": self._identity.first_index,
             "members": self._identity.members,
+            "backup": self._identity.backup,
+            "new": self._identity.new,
         }
 
     def _fault_of(self, link: _Link, hello: Message) -> tuple[Refusal, str] | None:
@@ -460,20 +504,23 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         added = self._tls is not None and node_id not in (hello.get("members") or [node_id])
         if not added and node_id not in (*self._members, *self._members.founding.voters):
             return Refusal.UNKNOWN_NODE, repr(node_id)
-        if self._tls is not None and link.certified != NodeName(own.cluster_id, node_id):
+        if self._tls is not None and link.certified != self._name_of(node_id):
             return (
                 Refusal.CERTIFICATE_WRONG_NODE,
                 f"{link.certified}, but it claims to be {node_id!r}",
             )
         theirs: str = hello.get("incarnation", "")
+        backup: str = hello.get("backup", "")
         rejoins = bool(hello.get("rejoining", False))
         if theirs and self._identity.rejoining and not self._identity.cluster and not rejoins:
             # A folder that is made while its cluster runs learns there what that is.
-            self._memory.adopt_cluster(theirs)
-            self._identity = dataclasses.replace(self._identity, cluster=theirs)
+            self._memory.adopt_cluster(theirs, backup)
+            self._identity = dataclasses.replace(self._identity, cluster=theirs, backup=backup)
         if theirs != self._identity.cluster and not (rejoins and not theirs):
             detail = f"{_shown(theirs)}, ours is {_shown(self._identity.cluster)}"
             return Refusal.OTHER_INCARNATION, detail
+        if backup and self._identity.backup and backup != self._identity.backup:
+            return Refusal.OTHER_BACKUP, f"{backup}, ours is {self._identity.backup}"
         start, own_start = int(hello.get("first_index", 0)), self._identity.first_index
         if start and own_start and start != own_start:
             return Refusal.OTHER_START, f"{start}, ours is {own_start}: see raft.first_index"
@@ -520,9 +567,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self.refusals[reason] += 1
         self._log_refusal(link, reason, detail)
         if tell:
-            link.send(
-                _frames.encode({"type": "refused", "reason": reason.name, "detail": detail[:1000]})
-            )
+            message: Message = {"type": "refused", "reason": reason.name, "detail": detail[:1000]}
+            if reason.name in _OTHER_ORIGIN:
+                message["established"] = _is_established(self.hello() | self.hello_fields(""))
+            link.send(_frames.encode(message))
         link.close()
 
     def _log_refusal(self, link: _Link, reason: Refusal, detail: str) -> None:
@@ -555,6 +603,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         """The first message has come: a peer that refuses this node says only that."""
         link.spoken = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
+        if peer.id not in self.rejoining:  # A rejoining peer has forgotten whom it met.
+            self.on_accepted(peer)
 
     def ended(self, link: _Link) -> None:
         """A link is closed, whoever closed it."""
@@ -860,7 +910,7 @@ class _Link:
         elif now - self._read_at > silence_s:
             self._transport.refuse(self, Refusal.SILENT)
         elif now - self._sent_at > silence_s / 4:
-            self.send(_frames.encode({"type": "ping", "term": 0, "round": 0}))
+            self.send(_KEEP_ALIVE)
 
     def close(self) -> None:
         if self.closed:
@@ -901,6 +951,12 @@ def check_address(node_id: str, address: str, *, loopback_only: bool) -> None:
 
 def _incarnation(hello: Message) -> Incarnation:
     return Incarnation(hello["folder"], hello["starts"], hello["start"])
+
+
+def _is_established(hello: Message) -> bool:
+    """Whether a hello's sender has taken part in a cluster, or was restored from a backup."""
+    log = hello.get("log")
+    return bool(hello.get("incarnation") or (log is not None and log.term))
 
 
 def _shown(incarnation: str) -> str:

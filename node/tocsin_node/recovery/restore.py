@@ -53,7 +53,8 @@ def plan(
         at, incarnation: what was decided where the first folder was made.
 
     Raises:
-        ValueError: `at` lies below what the backup or the floor allows, or a node is `added`.
+        ValueError: `at` lies below what the backup or the floor allows, `incarnation` was made for
+            another backup, or a node is `added`.
         RaftError: the backup is damaged, or of another cluster.
         OSError: it cannot be read.
     """
@@ -63,6 +64,7 @@ def plan(
             " should have, without `added`"
         )
     found = backup.inspect(file, cluster_id=config.cluster_id)
+    backup.check_incarnation(found, incarnation)
     if at is None:
         at = backup.restored_index(found, floor=floor, unix_s=HostClock().wall_ms() // 1_000)
     elif at < max(found.at, floor):
@@ -76,7 +78,7 @@ def plan(
         backup=file,
         backup_index=found.at,
         at=at,
-        incarnation=incarnation or backup.new_incarnation(),
+        incarnation=incarnation or backup.new_incarnation(found),
         in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)),
         schema=schema,
     )

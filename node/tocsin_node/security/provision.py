@@ -15,6 +15,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,7 @@ ADMIN_FILE = "admin.cred"
 CLUSTER_FILE = "cluster.yaml"
 CERTS_FOLDER = "certs"
 FIRST_PORT = 7101
+FOUNDING_DAYS = 7
 PORT_STEP = 100  # between nodes that share a host
 
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):[0-9]{1,9}")
@@ -68,6 +70,8 @@ def init(
     }
     if source is not None:
         document |= _kept_settings(source, [node["id"] for node in document["nodes"]])
+    deadline = datetime.now(UTC) + timedelta(days=FOUNDING_DAYS)
+    document["raft"] = {"found_before": f"{deadline:%Y-%m-%dT%H:%M:%SZ}"} | document.get("raft", {})
     text = _secured(document, token)
     try:
         config = parse(text, path=target / CLUSTER_FILE, env={})

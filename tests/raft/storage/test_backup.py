@@ -35,7 +35,7 @@ async def test_a_backup_is_taken_online_from_any_node_and_restored(new_cluster, 
     found = backup.inspect(tmp_path / "b", cluster_id="tocsin")
     assert (found.at, found.digest) == (taken.at, taken.digest)
     at = backup.restored_index(found, floor=0, unix_s=int(time.time()))
-    incarnation = backup.new_incarnation()
+    incarnation = backup.new_incarnation(found)
     new = new_cluster(3, snapshot_every_entries=20)
     for node_id in new.peers:
         (new.folder / node_id).parent.mkdir(exist_ok=True)

@@ -9,6 +9,7 @@ the same index, so it is computed once and given to each.
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import shutil
 from dataclasses import replace
@@ -44,9 +45,36 @@ def restored_index(backup: Snapshot, *, floor: int, unix_s: int) -> int:
     return max(backup.at, floor, unix_s * ENTRIES_PER_SECOND)
 
 
-def new_incarnation() -> str:
-    """A name that tells a restored cluster from what it was before; one for all its nodes."""
-    return secrets.token_hex(16)
+def fingerprint(backup: Snapshot) -> str:
+    """Identifies what a restore takes from a backup: its state and its term."""
+    return _hash(b"%b %d" % (backup.digest, backup.term), size_bytes=6)
+
+
+def new_incarnation(backup: Snapshot) -> str:
+    """A name that tells a restored cluster from what it was before; one for all its nodes.
+
+    It has 32 hex digits: 12 random ones, the backup's fingerprint, and a checksum of both. The
+    checksum distinguishes it from a name that an operator or an older release chose.
+    """
+    return _with_checksum(secrets.token_hex(6) + fingerprint(backup))
+
+
+def check_incarnation(backup: Snapshot, incarnation: str) -> None:
+    """Raises ValueError if `new_incarnation` made the name for another backup."""
+    expected = incarnation[12:24]
+    if incarnation == _with_checksum(incarnation[:24]) and expected != fingerprint(backup):
+        raise ValueError(
+            f"{backup.path} is not the backup that incarnation {incarnation} was created from;"
+            " copy that file from the host that was restored first"
+        )
+
+
+def _with_checksum(text: str) -> str:
+    return text + _hash(text.encode(errors="replace"), size_bytes=4)
+
+
+def _hash(data: bytes, *, size_bytes: int) -> str:
+    return hashlib.blake2b(data, digest_size=size_bytes).hexdigest()
 
 
 def restore(
@@ -90,6 +118,7 @@ def restore(
         cluster_id=cluster_id,
         node_id=node_id,
         cluster_incarnation=incarnation,
+        backup=fingerprint(found),
         first_index=at,
     )
     try:

@@ -20,7 +20,13 @@ from pathlib import Path
 from typing import Any
 
 from tocsin._platform.files import lock, sync, sync_folder
-from tocsin_node.raft.errors import DataDirInUse, NodeRemoved, WrongDataDir, recovery_advice
+from tocsin_node.raft.errors import (
+    DataDirInUse,
+    FolderRefused,
+    NodeRemoved,
+    WrongDataDir,
+    recovery_advice,
+)
 from tocsin_node.raft.storage.recovery import is_untouched
 
 LOCK_NAME = "LOCK"
@@ -70,6 +76,16 @@ class DataDir:
         return str(self._identity.get("cluster_incarnation", ""))
 
     @property
+    def backup(self) -> str:
+        """Identifies the file that the cluster was restored from; empty if none is known."""
+        return str(self._identity.get("backup", ""))
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this is a founder's folder that not all other founders have accepted yet."""
+        return bool(self._identity.get("new", False))
+
+    @property
     def first_index(self) -> int:
         """Where the log started when the folder was made; 0 if another folder's goes on here."""
         return int(self._identity.get("first_index", 0))
@@ -100,6 +116,7 @@ class DataDir:
         node_id: str,
         members: Sequence[str] = (),
         cluster_incarnation: str = "",
+        backup: str = "",
         rejoin: bool = False,
         first_index: int = 0,
     ) -> DataDir:
@@ -107,7 +124,7 @@ class DataDir:
 
         Args:
             members: ids of the cluster's founders; none: that is for a later start to say.
-            cluster_incarnation: for a folder that is made now, from a backup.
+            cluster_incarnation, backup: for a folder that is made now, from a backup.
             rejoin: the node's folder was lost, and this one is in its place. It must be empty, or
                 hold only what a start without `rejoin` made that never voted nor acknowledged.
             first_index: where the log of a folder that is made now starts.
@@ -136,6 +153,8 @@ class DataDir:
                 "cluster_incarnation": cluster_incarnation,
                 "rejoining": rejoin,
                 "first_index": 0 if rejoin else first_index,
+                "backup": backup,
+                "new": len(members) > 1 and not rejoin,
             }
             incarnation, identity = _identify(
                 path, cluster_id=cluster_id, node_id=node_id, members=sorted(members), made=made
@@ -166,9 +185,18 @@ class DataDir:
         }
         _write_json(self.path / PEERS_NAME, kept)
 
-    def adopt_cluster(self, incarnation: str) -> None:
+    def adopt_cluster(self, incarnation: str, backup: str) -> None:
         """Keeps what the cluster is, for a folder that was made while it ran. Raises OSError."""
-        self._keep(cluster_incarnation=incarnation)
+        self._keep(cluster_incarnation=incarnation, backup=backup)
+
+    def confirm(self) -> None:
+        """Records that every other founder has accepted this folder. Raises OSError."""
+        self._identity["new"] = False  # It holds for this run even if the disk is full.
+        self._keep()
+
+    def mark_refused(self, reason: str) -> None:
+        """Refuses later starts on this folder until `forget_refusal`. Raises OSError."""
+        self._keep(refused=reason)
 
     def end_rejoin(self) -> None:
         """The node has its vote again, for good. Raises OSError."""
@@ -226,6 +254,38 @@ def reading(path: Path) -> Iterator[dict[str, Any]]:
         yield found
 
 
+def is_new(path: Path) -> bool:
+    """Whether a stopped node's folder is empty, or not yet accepted by all other founders."""
+    if not os.access(path / IDENTITY_NAME, os.F_OK):
+        return True
+    return bool(_peek(path).get("new", False))
+
+
+def is_unused(path: Path) -> bool:
+    """Whether a stopped node's folder is new, and has never voted or stored an entry."""
+    return is_new(path) and is_untouched(path / JOURNAL_NAME)
+
+
+def forget_refusal(path: Path) -> None:
+    """Lets a node start again on a folder that a peer has refused. Raises StartRefused."""
+    if not _peek(path).get("refused"):
+        return
+    try:
+        with reading(path) as identity:
+            _write_json(path / IDENTITY_NAME, identity | {"refused": ""})
+    except OSError as error:
+        raise WrongDataDir(f"data folder {path} cannot be written: {error.strerror}") from error
+
+
+def _peek(path: Path) -> dict[str, Any]:
+    """A folder's identity, or nothing if it is unreadable, which `DataDir.claim` reports."""
+    try:
+        found = _read_json(path / IDENTITY_NAME)
+    except (OSError, ValueError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
 def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
     """Removes what a start on an empty folder made, if the node then did nothing that binds it.
 
@@ -234,11 +294,8 @@ def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
     hits, the folder stays one that this function empties.
     """
     file = path / IDENTITY_NAME
-    try:
-        found = _read_json(file)
-    except (OSError, ValueError):
-        return  # It is empty, or _identify says what is wrong with it.
-    if not isinstance(found, dict) or found.get("rejoining", False):
+    found = _peek(path)
+    if found.get("rejoining", False):
         return
     if (found.get("cluster_id"), found.get("node_id")) != (cluster_id, node_id):
         return
@@ -293,6 +350,11 @@ def _identify(
         )
     if found.get("removed", False):
         raise NodeRemoved(node_id)
+    if reason := found.get("refused"):
+        raise FolderRefused(
+            node_id,
+            f"at an earlier start, {reason}; before --rejoin, move the data folder away: {path}",
+        )
     known = found.get("members") or members
     if members and members != known:
         # Both lists have majorities that share no node: one elects a leader without what the other

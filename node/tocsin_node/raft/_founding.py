@@ -1,0 +1,87 @@
+"""Keeps founders on new data folders from creating a second cluster.
+
+A founder's folder is new until every other founder has accepted it. Each of them remembers the
+first folder that it met for that id, so a wiped founder is refused by any that kept its own. A
+new folder that is refused stops its node, and stays refused. See docs/internals/raft.md.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable
+
+from tocsin_node.raft.errors import FolderRefused
+from tocsin_node.raft.members import Members, PeerNode
+from tocsin_node.raft.storage.datadir import DataDir
+
+WARNING_PERIOD_S = 30.0
+
+logger = logging.getLogger(__name__)
+
+
+class Founding:
+    """One node's part.
+
+    Args:
+        needs_all: whether the first election waits for every founder. Otherwise it waits only for
+            `patience_s`, in which the members of an existing cluster can refuse this node.
+    """
+
+    def __init__(
+        self,
+        folder: DataDir,
+        members: Members,
+        *,
+        needs_all: bool,
+        patience_s: float,
+        now: Callable[[], float],
+        term: Callable[[], int],
+    ) -> None:
+        self._folder = folder
+        self._members = members
+        self._needs_all = needs_all
+        self._now = now
+        self._term = term
+        self._patient_until = self._warn_at = now() + patience_s
+        self._accepted_by = {members.own.id}
+        members.listeners.append(self._confirm)
+
+    def may_stand(self) -> bool:
+        """Whether this node may start an election. A term shows that another node has done so."""
+        if not self._folder.is_new or self._term():
+            return True
+        if not self._needs_all:
+            return self._now() >= self._patient_until
+        if self._now() >= self._warn_at:
+            self._warn_at = self._now() + WARNING_PERIOD_S
+            logger.warning(
+                "%s: waiting for %s before founding the cluster; if the cluster already exists,"
+                " restart this node with --rejoin",
+                self._members.own.id, ", ".join(self._missing()),
+            )  # fmt: skip
+        return False
+
+    def accepted_by(self, peer: PeerNode) -> None:
+        """A peer that has a vote has checked this node's folder and kept the link."""
+        self._accepted_by.add(peer.id)
+        self._confirm()
+
+    def refused_by(self, peer_id: str, reason: str) -> None:
+        """Raises FolderRefused if this node's folder is new. An established node keeps running."""
+        if self._folder.is_new:
+            reason = f"{peer_id} reports {reason}"
+            with contextlib.suppress(OSError):  # The node stops in any case.
+                self._folder.mark_refused(reason)
+            raise FolderRefused(self._members.own.id, reason)
+
+    def _missing(self) -> list[str]:
+        founders = set(self._members.founding.voters) - self._accepted_by
+        return sorted(id_ for id_ in founders if not self._members.is_removed(id_))
+
+    def _confirm(self) -> None:
+        if self._folder.is_new and not self._missing():
+            try:
+                self._folder.confirm()
+            except OSError as error:
+                logger.warning("cannot update %s: %s", self._folder.path, error)

@@ -1,0 +1,82 @@
+"""A restore is bound to its backup file."""
+
+import json
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+from tests.support.raft import new_cluster
+from tocsin.cli import cli
+from tocsin_node.config import load
+from tocsin_node.core.snapshot import capture
+from tocsin_node.core.store.state import State
+from tocsin_node.raft.storage import backup
+from tocsin_node.verify.scratch import Scratch
+
+__all__ = ["new_cluster"]
+
+
+@pytest.fixture
+def restore(tmp_path):
+    """Runs `tocsin restore` for one node; the files `sunday` and `monday` exist."""
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], "")
+    store = backup.SnapshotStore(tmp_path, cluster_id=load(scratch.config).cluster_id)
+    for time_ms, name in enumerate(("sunday", "monday")):
+        state = State()
+        state.time_ms = time_ms
+        store.write(backup.Base(50, 3), capture(state).chunks(), path=tmp_path / name)
+
+    def run(file, node, *flags):
+        common = ["-c", str(scratch.config), "-o", "json", "--node", node]
+        return CliRunner().invoke(cli, ["restore", str(tmp_path / file), *common, *flags])
+
+    return run
+
+
+def test_the_printed_values_fit_only_the_same_backup(restore, tmp_path):
+    made = json.loads(restore("monday", "n1").stdout)
+    same = ("--at", made["firstIndex"], "--incarnation", made["incarnation"])
+    wrong = restore("sunday", "n3", *same)
+    assert wrong.exit_code == 1
+    assert "is not the backup" in wrong.stderr
+    assert not (tmp_path / "data/n3").exists()
+    shutil.copy(tmp_path / "monday", tmp_path / "renamed")
+    assert json.loads(restore("renamed", "n3", *same).stdout)["incarnation"] == made["incarnation"]
+
+
+@pytest.mark.parametrize("name", ["drill", "9ae09e32a4774f1796edd95179642dca"])
+def test_an_incarnation_from_an_operator_or_an_older_release_is_kept(restore, name):
+    made = restore("monday", "n1", "--at", "99", "--incarnation", name)
+    assert json.loads(made.stdout)["incarnation"] == name
+
+
+async def test_peers_refuse_another_file_under_the_same_incarnation(new_cluster, tmp_path):
+    cluster = new_cluster(3)
+    cluster.folder.mkdir()
+    store = backup.SnapshotStore(tmp_path, cluster_id="tocsin")
+    for node_id, day in (("n1", b"mon"), ("n2", b"mon"), ("n3", b"sun")):
+        store.write(backup.Base(50, 3), [b"\x91\x92\xa1k\xa3" + day], path=tmp_path / "b")
+        backup.restore(
+            tmp_path / "b", cluster.folder / node_id, cluster_id="tocsin", node_id=node_id,
+            at=60, incarnation="chosen",
+        )  # fmt: skip
+    await cluster.start()
+    leader, stranger = await cluster.leader(), cluster.members["n3"]
+    await leader.engine.propose(b"later=v")
+
+    def fault():
+        return leader.engine.peer_status()[-1].replication_fault
+
+    await cluster.until(lambda: fault() or "later" in stranger.values)
+    assert stranger.values == {"k": "sun"}
+    assert "different backup file" in fault()
+
+    # After a rejoin it belongs to the leader's restore.
+    await cluster.stop("n3")
+    shutil.rmtree(cluster.folder / "n3")
+    back = cluster.members["n3"] = cluster.make("n3", rejoin=True)
+    await back.engine.start()
+    await cluster.until(lambda: back.engine.has_vote and back.values == leader.values)
+    assert fault() == ""
+    assert back.engine._folder.backup == leader.engine._folder.backup
