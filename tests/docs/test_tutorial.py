@@ -12,7 +12,7 @@ import pytest
 
 from tests.docs.pages import blocks
 from tests.docs.reader import TIMEOUT_S, until
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 
 KEEPS_RUNNING = re.compile(r"^tocsin dev |python3 worker\.py$| &$")
 VARIES = re.compile(r"manual-[\w-]+|CES?T|\d{4}-[\d-]+ [\d:,]+|(?<=[:#n])\d+|(?<=term )\d+")
