@@ -1,4 +1,4 @@
-"""Records a release's fixtures: python -m scripts.save_release_fixtures VERSION [interface] [data]
+"""Records a release's fixtures: python -m scripts.save_release_fixtures VERSION [PART...]
 
 Run it for a new release, or to extend the fixtures. It takes the source from git, never from the
 working tree.
@@ -10,8 +10,10 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from scripts.write_release_cluster import write_cluster
+
 from tests.release.single_node import metrics_after_use, single_node
-from tests.support.released import RELEASES, ROOT, Release, extract, python
+from tests.support.released import RELEASES, ROOT, V0_1, Release, extract, python
 
 
 def lines(value: Any, depth: int = 3) -> str:
@@ -42,7 +44,12 @@ def save_data(release: Release, released: dict[str, str], folder: Path) -> None:
     (release.data / "content.json").write_text(lines(json.loads(content)) + "\n")
 
 
-PARTS = {"interface": save_interface, "data": save_data}
+def save_cluster(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release != V0_1:  # which had no authentication
+        write_cluster(release.data / "secured.tar.gz", released, folder)
+
+
+PARTS = {"interface": save_interface, "data": save_data, "cluster": save_cluster}
 
 
 def main(version: str, *parts: str) -> None:

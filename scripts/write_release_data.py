@@ -1,6 +1,6 @@
-"""Writes a data folder, a backup and their expected content with the code of release 0.1.0.
+"""Writes a data folder, a backup and their expected content with the code of a release.
 
-The imports are those of that release: run this through scripts/save_release_fixtures.py. The same
+The imports are those of the releases: run this through scripts/save_release_fixtures.py. The same
 history is played before and after the snapshot, so the snapshot holds every record type and the
 journal after it holds every command.
 """
@@ -17,16 +17,29 @@ from typing import Any, get_args
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node import config, planner
+from tocsin_node import config
 from tocsin_node.clock import ClusterClock, HostClock
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
-from tocsin_node.core import pack, snapshot
+from tocsin_node.core import snapshot
 from tocsin_node.core.result import Applied
 from tocsin_node.raft.engine import Engine, RaftOptions
-from tocsin_node.raft.journal import Base, Journal
 from tocsin_node.replica import Replica
 from tocsin_node.schedule.zone import packaged_rules
+
+if c.SCHEMA == 4:
+    from tocsin_node import planner
+    from tocsin_node.core import pack
+    from tocsin_node.raft.journal import Base, Journal
+
+    MODULES = (m, c, pack, snapshot)
+else:
+    from tocsin_node.core import access
+    from tocsin_node.core import batch as pack
+    from tocsin_node.planning import planner
+    from tocsin_node.raft.storage.journal import Base, Journal
+
+    MODULES = (m, c, pack, snapshot, access)
 
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
@@ -34,17 +47,8 @@ ZONE = "Europe/Berlin"
 EVERY = (m.Schedule(m.ScheduleKind.EVERY, every_ms=10_000),)
 LIMITS = m.Limits(5_000, 4_000, 3_000, 30, 2_000, 90 * m.DAY_MS, 31 * m.DAY_MS, 900, m.DAY_MS, 800)
 # Base classes, and records that are stored only as the columns or rows of another type.
-NOT_STORED = (
-    m.Record,
-    m._Indexed,
-    c.Command,
-    pack.Group,
-    m.Job,
-    m.Phase,
-    m.Run,
-    m.Request,
-    snapshot._Section,
-)
+NOT_STORED = {"Record", "_Indexed", "Command", "Group", "_Section"}
+NOT_STORED |= {"Job", "Phase", "Run", "Request"}
 
 
 class History:
@@ -123,6 +127,9 @@ class History:
         self.namespace, self.operations = namespace, []
         await self.begin_term()
         await self.do(c.UseSchema(c.SCHEMA))
+        if c.SCHEMA >= 5:
+            policy = access.NamespacePolicy(namespace, ("default", namespace), ("s3/",), 900, 800)
+            await self.do(c.ApplyAccess(self.key(), namespaces=(policy,)))
         await self.grant(await self.trigger(await self.create("restored")))
         await self.do(c.BeginIncarnation(self.state.incarnation, f"{namespace}-incarnation", True))
         await self.calendars(tzdata)
@@ -133,6 +140,9 @@ class History:
         await self.notifications()
         await self.backfills()
         await self.do(c.ClockBase("trusted", "n1", 250))
+        if c.SCHEMA >= 5:
+            await self.added_fields()
+            await self.access()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -335,6 +345,49 @@ class History:
         await self.do(c.EndBackfill(self.key(), change.id, True))
         await self.do(c.BeginBackfill(self.key(), job, uid, first, last, 2, missed.count, "again"))
 
+    async def added_fields(self) -> None:
+        names = []
+        for number in range(2):  # at different times, so that their marks differ
+            names.append(await self.create(f"mixed-{number}", schedules=EVERY, description="Größe"))
+        self.now_ms += 10_000
+        fires = [self.fire(name) for name in names]
+        columns = zip(*map(self.at, names), strict=True)
+        _, uids, versions, marks = map(list, columns)
+        await self.do(
+            pack.MixedFires(0, fires[0].decisions, fires[0].plan, names, uids, versions, marks)
+        )
+        job = await self.create("detailed", overlap=m.Overlap.ALLOW)
+        trace = (f"00-{'a' * 32}-{'b' * 16}-01", "vendor=1")
+        runs = []
+        for _ in range(3):
+            runs.append((await self.do(c.TriggerJob(self.key(), job, None, trace=trace))).name)
+            lease = await self.grant(runs[-1])
+            await self.do(
+                c.Complete(*lease, m.AttemptOutcome.FAILED, retryable=False, details=b"details")
+            )
+        await self.do(c.RetryRuns(self.key(), (runs[0],), current_definition=True))
+        await self.do(c.SweepRuns(self.key(), True, (runs[1],), "", False, current_definition=True))
+        for outputs in (self.state.usage.output_bytes - 1, 2**22):  # drops the oldest output
+            await self.do(c.SetByteLimits(m.ByteLimits(outputs, 2**23, 2**24)))
+
+    async def access(self) -> None:
+        def key() -> c.RequestKey:
+            actor = access.Actor(access.ROOT, "0" * 16, "Action", True)
+            return replace(self.key(), scope=self.namespace, actor=actor)
+
+        name = f"{self.namespace}-editor"
+        kept, revoked, session, closed = (
+            access.Token(c.digest(name, number).hex() * 2, name, START_MS + 900 * m.DAY_MS)
+            for number in range(4)
+        )
+        principal = access.Principal(name, (f"editor:{self.namespace}", "monitor"))
+        await self.do(c.EnableAuth())
+        await self.do(c.ApplyAccess(key(), (principal,), (), (kept, revoked), merge=True))
+        await self.do(c.RevokeToken(key(), revoked.id))
+        for token in (session, closed):
+            await self.do(c.OpenSession(key(), replace(token, parent=kept.id)))
+        await self.do(c.CloseSession(key(), closed.id), c.RecordAction(key(), "n1"))
+
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""
         head, *chunks, _end = snapshot.capture(self.state).chunks()
@@ -361,7 +414,7 @@ def formats() -> dict[str, object]:
     """Every stored type that the release defines, whether or not the history uses it."""
     classes = [
         each
-        for module in (m, c, pack, snapshot)
+        for module in MODULES
         for each in vars(module).values()
         if isinstance(each, type) and each.__module__ == module.__name__
     ]
@@ -372,7 +425,7 @@ def formats() -> dict[str, object]:
         "records": {
             each.__name__: {"tag": each.__struct_config__.tag, "fields": each.__struct_fields__}
             for each in classes
-            if issubclass(each, msgspec.Struct) and each not in NOT_STORED
+            if issubclass(each, msgspec.Struct) and each.__name__ not in NOT_STORED
         },
     }
 

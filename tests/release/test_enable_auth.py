@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.release.single_node import single_node
-from tests.release.test_stored_data import final_column
+from tests.release.test_stored_data import final_jobs
 from tests.support.deployment import Deployment
 from tests.support.released import V0_1, python
 from tocsin import Job
@@ -49,8 +49,6 @@ async def test_a_released_cluster_enables_auth_and_moves(mixed):
 
 
 async def test_the_release_fixture_keeps_its_jobs_and_settings(tmp_path):
-    columns = (final_column("jobs", field) for field in ("name", "uid", "deleted"))
-    expected = {name: uid for name, uid, deleted in zip(*columns, strict=True) if not deleted}
     with single_node(tmp_path) as old:
         shutil.copytree(V0_1.data / "data", tmp_path / "data")
         cluster = move(old.scratch)
@@ -60,7 +58,7 @@ async def test_the_release_fixture_keeps_its_jobs_and_settings(tmp_path):
                 for ns in ("first", "second")
                 async for job in client.list_jobs(ns)
             }
-    assert found == expected
+    assert found == final_jobs(V0_1)
     before = config.load(old.scratch.config, {}).as_file()
     after = config.load(cluster.home("n1") / "cluster.yaml", {}).as_file()
     assert after["raft"].pop("certs") == "certs"

@@ -10,7 +10,7 @@ import pytest
 
 from tests.release.single_node import USER_PROGRAM
 from tests.support.cluster import PATIENCE_S
-from tests.support.released import extract, python
+from tests.support.released import each_release, extract, python
 from tocsin import ApiError, AsyncClient, Calendar, Cron, Job
 from tocsin_node.verify.replicas import final_states, read_digest
 
@@ -54,6 +54,7 @@ async def write_until_compacted(cluster, client, node_ids):
     await cluster.until("the log is compacted", compacted)
 
 
+@each_release
 @pytest.mark.parametrize("majority_released", [True, False], ids=["released", "current"])
 async def test_a_mixed_cluster_replicates_installs_snapshots_and_upgrades(
     mixed, released, majority_released
@@ -121,11 +122,13 @@ async def test_an_upgraded_cluster_warns_about_byte_limits_but_is_healthy(mixed)
         await mixed.until("status warns and exits with 0", warns)
 
 
+@each_release
 def test_the_released_client_cli_and_workers_work_with_current_nodes(three, released):
     python(released, USER_PROGRAM, three.scratch.config)
     assert not three.scratch.dead()
 
 
+@each_release
 def test_the_harness_imports_the_released_source(released):
     files = python(
         released, "-c", "import tocsin as a, tocsin_node as b; print(a.__file__); print(b.__file__)"

@@ -1,6 +1,7 @@
-"""The upgrade page, from real processes of the last release to the current code and back."""
+"""The upgrade page, from real processes of each release to the current code and back."""
 
 import json
+import re
 import shutil
 from contextlib import suppress
 
@@ -8,9 +9,10 @@ from tests.release.test_mixed_cluster import assert_same_state, make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.folders import fingerprint
 from tests.support.load import Load
-from tests.support.released import python
+from tests.support.released import V0_1, each_release, python
 from tocsin import ApiError, AsyncClient, Job
 from tocsin_node.core.command import SCHEMA
+from tocsin_node.provision import secure_in_place
 
 
 async def until_schema(cluster, client, schema, node_ids):
@@ -21,22 +23,29 @@ async def until_schema(cluster, client, schema, node_ids):
     await cluster.until(f"{node_ids} use schema {schema}", reached)
 
 
-def assert_release_refuses(cluster, node_id):
+def assert_release_refuses(cluster, release, node_id):
     scratch = cluster.scratch
     scratch.kill(node_id)
     before = fingerprint(scratch.folder / "data" / node_id)
     cluster.start_node(node_id, released=True)
     assert scratch.processes[node_id].wait(PATIENCE_S) != 0
-    assert "belongs to another format" in scratch.tail(node_id, 2)
-    assert fingerprint(scratch.folder / "data" / node_id) == before
+    if release == V0_1:
+        assert "belongs to another format" in scratch.tail(node_id, 2)
+        assert fingerprint(scratch.folder / "data" / node_id) == before
+    else:
+        assert re.search("upgrade this node|another format", scratch.tail(node_id, 5))
 
 
-async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, released):
+@each_release
+async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, release, released):
     config, nodes = mixed.scratch.config, mixed.scratch.node_ids
     config.write_text(config.read_text().replace("runs_per_job: 1000", "runs_per_job: 10000"))
+    if release != V0_1:  # which has no authentication
+        mixed.scratch.credentials = secure_in_place(config)
     for node_id in nodes:
         mixed.start_node(node_id, released=True)
-    async with AsyncClient(str(config), timeout=PATIENCE_S) as client:
+    async with mixed.client() as client:
+        client.timeout = PATIENCE_S
         load = Load(mixed, client)
         await load.start(released | {"TOCSIN_ENDPOINTS": str(config)})
         await make_leader(mixed, client, "n1")
@@ -55,13 +64,14 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         assert fixes == {"n3", "log format"}
         await restart("n3", old=False)
         await until_schema(mixed, client, SCHEMA, nodes)
-        assert_release_refuses(mixed, "n1")
+        assert_release_refuses(mixed, release, "n1")
         await restart("n1", old=False)
         await load.audit()
         await assert_same_state(mixed, client)
 
 
-async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, released, tmp_path):
+@each_release
+async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, released, tmp_path):
     scratch, nodes = mixed.scratch, mixed.scratch.node_ids
 
     def restore(variables, name):
@@ -93,7 +103,10 @@ async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, released,
         await client.backup(tmp_path / "after")
 
         restore({}, "after")
-        assert_release_refuses(mixed, "n1")
+        assert_release_refuses(mixed, release, "n1")
+        for node_id in ("n1", "n2"):  # n1 is needed for the quorum
+            mixed.start_node(node_id, released=False)
+        assert len([job async for job in client.list_jobs()]) == 2
         restore(released, "before")
         for node_id in nodes:
             mixed.start_node(node_id, released=True)

@@ -1,4 +1,4 @@
-"""Data written by release 0.1.0 loads whole.
+"""Data written by a release loads whole.
 
 States are compared in their stored form, so class names and the layout of `State` do not matter.
 A later release may add sections and trailing fields. The comparison runs without a leader's loops
@@ -13,38 +13,37 @@ import pytest
 
 from tests.release.single_node import single_node
 from tests.support.raft import FAST_ALONE, until
-from tests.support.released import V0_1
+from tests.support.released import RELEASES, V0_1, each_release
 from tocsin_node import config
 from tocsin_node.clock import ClusterClock, HostClock
+from tocsin_node.provision import secure_in_place
 from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.replica import Replica
 
-CONTENT = json.loads((V0_1.data / "content.json").read_text())
-FORMATS = CONTENT["formats"]
+CONTENT = {each: json.loads((each.data / "content.json").read_text()) for each in RELEASES}
 # (released type, released field) -> current name, for a field renamed without a change of meaning.
 RENAMED_FIELDS = {}
 
 
-def differences(expected, actual, path=""):
+def differences(records, expected, actual, path=""):
     """Yields where decoded MessagePack differs from the recorded content."""
     if isinstance(expected, dict) and isinstance(actual, list):
         ((name, values),) = expected.items()
         if len(actual) < len(values):
             yield f"{path}: {name} lost fields"
-        for field, value, found in zip(
-            FORMATS["records"][name]["fields"], values, actual, strict=False
-        ):
+        for field, value, found in zip(records[name]["fields"], values, actual, strict=False):
             if field != "snapshot_version":
-                yield from differences(value, found, f"{path}.{field}")
+                yield from differences(records, value, found, f"{path}.{field}")
     elif isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
         for place, pair in enumerate(zip(expected, actual, strict=True)):
-            yield from differences(*pair, f"{path}[{place}]")
+            yield from differences(records, *pair, f"{path}[{place}]")
     elif expected != (f"0x{actual.hex()}" if isinstance(actual, bytes) else actual):
         yield f"{path}: expected {expected!r:.300}, got {actual!r:.300}"
 
 
-def assert_content(replica, expected):
+def assert_content(replica, release, part):
+    expected, records = CONTENT[release][part], CONTENT[release]["formats"]["records"]
     captured = replica.capture()
     while captured.copy_on():
         pass
@@ -53,7 +52,9 @@ def assert_content(replica, expected):
     for name, rows in chunks:
         sections.setdefault(name, []).append(rows)
     found = [
-        line for name in expected for line in differences(expected[name], sections.get(name), name)
+        line
+        for name in expected
+        for line in differences(records, expected[name], sections.get(name), name)
     ]
     assert not found, "\n".join(found)
 
@@ -67,10 +68,13 @@ def words(value):
             yield from words(each)
 
 
-def final_column(section, field):
-    (chunk,) = CONTENT["final"][section]
-    ((name, columns),) = chunk.items()
-    return columns[FORMATS["records"][name]["fields"].index(field)]
+def final_jobs(release):
+    """The uid of each job that exists at the end."""
+    (chunk,) = CONTENT[release]["final"]["jobs"]
+    ((record, columns),) = chunk.items()
+    fields = CONTENT[release]["formats"]["records"][record]["fields"]
+    rows = zip(*(columns[fields.index(each)] for each in ("name", "uid", "deleted")), strict=True)
+    return {name: uid for name, uid, deleted in rows if not deleted}
 
 
 @pytest.fixture
@@ -79,11 +83,11 @@ def cluster(tmp_path):
         yield made
 
 
-def install(cluster, source):
+def install(cluster, release, source):
     if source == "folder":
-        shutil.copytree(V0_1.data / "data", cluster.scratch.folder / "data")
+        shutil.copytree(release.data / "data", cluster.scratch.folder / "data")
     else:
-        done = cluster.tocsin("restore", str(V0_1.data / "backup.snapshot"))
+        done = cluster.tocsin("restore", str(release.data / "backup.snapshot"))
         assert done.returncode == 0, done.stderr
 
 
@@ -91,18 +95,21 @@ def new_replica(cluster):
     return Replica(config.load(cluster.scratch.config, {}), ClusterClock(HostClock()))
 
 
-def test_the_fixtures_cover_every_command_record_section_and_enum_value():
-    in_journal, in_snapshot = set(words(CONTENT["journal"])), set(words(CONTENT["snapshot"]))
-    assert set(FORMATS["commands"]) - in_journal == set()
-    assert set(FORMATS["records"]) - in_journal - in_snapshot == set()
-    assert set(FORMATS["sections"]) - set(CONTENT["snapshot"]) == set()
-    values = {value for each in FORMATS["enums"].values() for value in each}
+@each_release
+def test_the_fixtures_cover_every_command_record_section_and_enum_value(release):
+    content, formats = CONTENT[release], CONTENT[release]["formats"]
+    in_journal, in_snapshot = set(words(content["journal"])), set(words(content["snapshot"]))
+    assert set(formats["commands"]) - in_journal == set()
+    assert set(formats["records"]) - in_journal - in_snapshot == set()
+    assert set(formats["sections"]) - set(content["snapshot"]) == set()
+    values = {value for each in formats["enums"].values() for value in each}
     assert values - in_journal - in_snapshot == {"job", "key"}  # scopes that are never stored
 
 
-def test_the_journal_covers_every_record_type():
+@each_release
+def test_the_journal_covers_every_record_type(release):
     types = set()
-    for segment in (V0_1.data / "data/n1/journal").glob("[0-9]*"):
+    for segment in (release.data / "data/n1/journal").glob("[0-9]*"):
         data = segment.read_bytes()
         while any(data[:32]):  # a 32-byte header holds the payload length at 8 and the type at 12
             types.add(data[12])
@@ -110,12 +117,13 @@ def test_the_journal_covers_every_record_type():
     assert types == {1, 2, 3, 4}  # segment, term, entry, truncation
 
 
-def test_records_keep_their_tags_and_field_order():
+@each_release
+def test_records_keep_their_tags_and_field_order(release):
     """Two swapped fields of one type would load and save unnoticed, with the wrong meaning."""
     structs = [msgspec.Struct]
     for each in structs:
         structs.extend(each.__subclasses__())
-    for name, record in FORMATS["records"].items():
+    for name, record in CONTENT[release]["formats"]["records"].items():
         fields = tuple(RENAMED_FIELDS.get((name, field), field) for field in record["fields"])
         assert any(
             each.__struct_config__.tag == record["tag"]
@@ -124,18 +132,20 @@ def test_records_keep_their_tags_and_field_order():
         ), f"no current type has the layout of {name}: {record}"
 
 
-def test_the_snapshot_loads_whole(cluster):
-    (file,) = (V0_1.data / "data/n1/snapshots").iterdir()
+@each_release
+def test_the_snapshot_loads_whole(release, cluster):
+    (file,) = (release.data / "data/n1/snapshots").iterdir()
     store, replica = SnapshotStore(file.parent, cluster_id="fixture"), new_replica(cluster)
     replica.restore(store.read(store.inspect(file)))()
-    assert_content(replica, CONTENT["snapshot"])
+    assert_content(replica, release, "snapshot")
 
 
 @pytest.mark.parametrize("source", ["folder", "backup"])
-async def test_released_data_loads_whole_and_again_after_a_restart(cluster, source):
-    install(cluster, source)
+@each_release
+async def test_released_data_loads_whole_and_again_after_a_restart(release, cluster, source):
+    install(cluster, release, source)
     for _ in range(2):
-        assert_content(await replay(new_replica(cluster)), CONTENT["final"])
+        assert_content(await replay(new_replica(cluster)), release, "final")
 
 
 async def replay(replica):
@@ -162,11 +172,13 @@ async def replay(replica):
 
 
 @pytest.mark.parametrize("source", ["folder", "backup"])
-async def test_a_node_serves_released_data(cluster, source):
-    install(cluster, source)
-    cluster.start()
-    columns = (final_column("jobs", field) for field in ("name", "uid", "deleted"))
-    expected = {name: uid for name, uid, deleted in zip(*columns, strict=True) if not deleted}
+@each_release
+async def test_a_node_serves_released_data(release, cluster, source):
+    install(cluster, release, source)
+    if release != V0_1:  # Its history enables authentication.
+        cluster.scratch.credentials = secure_in_place(cluster.scratch.config)
+    cluster.scratch.start("n1", ["-m", "tocsin_node", "--node", "n1", "-c", cluster.scratch.config])
+    expected = final_jobs(release)
     async with cluster.client() as client:
         await cluster.leader(client)
         for namespace in ("first", "second"):
@@ -182,7 +194,7 @@ async def test_a_node_serves_released_data(cluster, source):
 
 
 def test_the_comparison_allows_only_added_fields():
-    expected = [{"Span": [1, 2, 3]}]
-    assert not list(differences(expected, [[1, 2, 3, "added"]]))
+    records, expected = {"Span": {"fields": "abc"}}, [{"Span": [1, 2, 3]}]
+    assert not list(differences(records, expected, [[1, 2, 3, "added"]]))
     for changed in ([[1, 2, 4]], [[1, 2]], [], [[1, 2, 3]] * 2, None):
-        assert list(differences(expected, changed))
+        assert list(differences(records, expected, changed))
