@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.cluster import PATIENCE_S
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 # The released command line, except that certificates are valid from 2000 to 2300.

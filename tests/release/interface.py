@@ -181,6 +181,21 @@ def config_interface(file):
     return found
 
 
+def http_interface():
+    """Describes each route by its query parameters. The protos describe the bodies."""
+    try:
+        document = pkgutil.resolve_name("tocsin_node.web.openapi:document")
+    except ImportError:  # release 0.1.0
+        return {}
+    return {
+        f"{verb.upper()} {path}": {
+            "choices": [each["name"] for each in route.get("parameters", ())]
+        }
+        for path, routes in document()["paths"].items()
+        for verb, route in routes.items()
+    }
+
+
 def breaks(old, new):
     """Lists what a user of the old interface can no longer rely on. Additions are allowed."""
     return [f"{name} is gone" for name in old if name not in new] + [
@@ -228,6 +243,7 @@ if __name__ == "__main__":
         {
             "python": python_interface(public_names()),
             "cli": cli_interface(),
+            "http": http_interface(),
             "config": config_interface(Path(sys.argv[1])),
         },
         sys.stdout,

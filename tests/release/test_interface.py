@@ -10,6 +10,7 @@ from tests.release.interface import (
     cli_interface,
     config_interface,
     describe,
+    http_interface,
     python_interface,
 )
 from tests.release.single_node import metrics_after_use
@@ -34,6 +35,11 @@ def test_python_names_and_signatures_are_compatible(release):
 @each_release
 def test_commands_and_flags_are_compatible(release):
     assert_compatible(release, "cli", cli_interface())
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_http_routes_are_compatible(release):
+    assert_compatible(release, "http", http_interface())
 
 
 @each_release

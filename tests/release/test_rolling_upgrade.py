@@ -12,7 +12,7 @@ from tests.support.load import Load
 from tests.support.released import V0_1, each_release, python
 from tocsin import ApiError, AsyncClient, Job
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.provision import secure_in_place
+from tocsin_node.security.provision import secure_in_place
 
 
 async def until_schema(cluster, client, schema, node_ids):
@@ -61,7 +61,8 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         await restart("n2", old=False)
         findings = json.loads(mixed.tocsin("doctor", "-o", "json").stdout)["findings"]
         fixes = {each["subject"] for each in findings if each["fix"].startswith("upgrade")}
-        assert fixes == {"n3", "log format"}
+        # A 0.1.0 node is named because it has no diagnostics.
+        assert fixes == ({"n3", "log format"} if release == V0_1 else {"log format"})
         await restart("n3", old=False)
         await until_schema(mixed, client, SCHEMA, nodes)
         assert_release_refuses(mixed, release, "n1")

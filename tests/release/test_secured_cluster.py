@@ -14,7 +14,7 @@ import yaml
 from tests.support.cluster import PATIENCE_S, Cluster
 from tests.support.released import RELEASES
 from tocsin import AsyncClient, NotAllowed
-from tocsin_node.ports import free_ports
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 pytestmark = pytest.mark.parametrize("release", RELEASES[1:], ids=str)

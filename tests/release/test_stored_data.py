@@ -16,10 +16,10 @@ from tests.support.raft import FAST_ALONE, until
 from tests.support.released import RELEASES, V0_1, each_release
 from tocsin_node import config
 from tocsin_node.clock import ClusterClock, HostClock
-from tocsin_node.provision import secure_in_place
 from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.replica import Replica
+from tocsin_node.security.provision import secure_in_place
 
 CONTENT = {each: json.loads((each.data / "content.json").read_text()) for each in RELEASES}
 # (released type, released field) -> current name, for a field renamed without a change of meaning.
