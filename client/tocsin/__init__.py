@@ -1,7 +1,7 @@
 """Tocsin: schedule jobs that run late rather than never.
 
-The public surface of the client; nothing else is promised. `Client` and `AsyncClient` create and
-follow jobs, `Worker` runs them, the rest are the values and exceptions that they use.
+`Client` and `AsyncClient` manage jobs and follow runs. `Worker` runs handlers. The other names are
+the values and exceptions that they use.
 """
 
 import importlib

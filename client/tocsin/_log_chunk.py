@@ -10,11 +10,11 @@ class LogChunk:
     """A piece of a run's log. `bytes(chunk)` is its data, or a line that marks what is missing.
 
     Attributes:
-        offset: its position in the attempt's output, in bytes.
-        data: the output, which may end in the middle of a line or character.
-        missing: the length of a gap at this offset. A gap has no data.
-        excerpt: no log is available, and `data` is the excerpt from the run's record.
-        cut_off: the end of the log never arrived, so more output may have followed.
+        offset: Its position in the attempt's output, in bytes.
+        data: The output, which may end in the middle of a line or character.
+        missing: The length of a gap at this offset. A gap has no data.
+        excerpt: No log is available, and `data` is the excerpt from the run's record.
+        cut_off: The end of the log never arrived, so more output may have followed.
     """
 
     offset: int

@@ -1,8 +1,6 @@
-"""Exclusion calendars: the values that users write.
+"""An exclusion calendar names local times at which jobs are not scheduled.
 
-A calendar excludes what any of its rules does: local days, weekly windows of local time, and what
-cron expressions match. Which of them can be evaluated is for the nodes to say; this module only
-knows their shapes.
+Store one with `Client.apply_calendar`, and list it in a job's `exclusions`.
 """
 
 from __future__ import annotations
@@ -26,14 +24,22 @@ __all__ = [
 
 
 class OnExcluded(enum.StrEnum):
-    """What becomes of an occurrence whose nominal time a calendar excludes."""
+    """What happens to an occurrence whose nominal time a calendar excludes.
 
-    DEFAULT = "DEFAULT"  # SKIP
+    Attributes:
+        DEFAULT: The same as SKIP.
+        SKIP: Record it as skipped.
+        NEXT: Make it due at the next instant that is not excluded.
+    """
+
+    DEFAULT = "DEFAULT"
     SKIP = "SKIP"
-    NEXT = "NEXT"  # due at the next instant that is not excluded
+    NEXT = "NEXT"
 
 
 class Weekday(enum.StrEnum):
+    """A day of the week."""
+
     UNKNOWN = "UNKNOWN"
     MONDAY = "MONDAY"
     TUESDAY = "TUESDAY"
@@ -46,7 +52,12 @@ class Weekday(enum.StrEnum):
 
 @dataclass(frozen=True)
 class CalendarDates:
-    """Local days, both inclusive: texts such as "2026-12-25", or dates. One day without `last`."""
+    """An inclusive range of local dates.
+
+    Attributes:
+        first: A date, or text such as `2026-12-25`.
+        last: The last date. If empty, the same as `first`.
+    """
 
     first: str | date
     last: str | date = ""
@@ -61,11 +72,12 @@ class CalendarDates:
 
 @dataclass(frozen=True)
 class CalendarWindow:
-    """A weekly window of local time, from `start` up to, not including, `end`.
+    """A weekly window of local time.
 
     Attributes:
-        weekdays: on which it begins.
-        start, end: such as "22:00"; an end that is not later is of the next day.
+        weekdays: The days on which the window starts.
+        start: The start time, such as `22:00`.
+        end: The end time, exclusive. If it is not later than `start`, it is on the next day.
     """
 
     weekdays: Sequence[Weekday | str]
@@ -78,11 +90,14 @@ class CalendarWindow:
 
 @dataclass(frozen=True, kw_only=True)
 class WideChangeProgress:
-    """How far a change of a calendar has come with the jobs that named it.
+    """The progress of replanning jobs after a calendar or time zone database change.
 
     Attributes:
-        begin_time: what came due up to here is decided as it was before.
-        end_time: None while it goes on.
+        id: The log index of the entry that started the change.
+        total_count: The number of affected jobs at the start.
+        done_count: The number of jobs updated so far.
+        begin_time: When it started. Occurrences due up to this time are decided as before.
+        end_time: When it finished. None until then.
     """
 
     id: int
@@ -94,14 +109,22 @@ class WideChangeProgress:
 
 @dataclass(frozen=True, kw_only=True)
 class Calendar:
-    """A named set of local time at which the jobs that name it do not run.
+    """A named set of local times. It excludes an instant if any of its rules matches.
 
     Attributes:
-        name: `namespace/calendar`; the namespace `default` may be left out.
-        time_zone: IANA key.
-        crons: five fields exclude each whole minute that they match, six each second.
-        uid, etag, create_time, update_time, job_count, change: out. An etag that is not 0 makes
-            `apply_calendar` refuse a calendar that changed since.
+        name: `namespace/calendar`, or `calendar` in the namespace `default`.
+        time_zone: The IANA time zone of the rules. Empty means UTC.
+        dates: Excluded date ranges. At most 1,000.
+        windows: Excluded weekly windows. At most 64.
+        crons: Cron expressions, at most 16. One with 5 fields excludes each minute that it matches,
+            and one with 6 fields each second.
+        description: What the calendar is for. At most 256 characters.
+        uid: Output only. The log index of its creation.
+        etag: The log index of its last change. If not 0, `apply_calendar` fails when the calendar
+            has changed.
+        create_time, update_time: Output only.
+        job_count: Output only. The number of jobs that use it.
+        change: Output only. The progress of its last change, if that was recent.
     """
 
     name: str
@@ -120,7 +143,13 @@ class Calendar:
 
 @dataclass(frozen=True, kw_only=True)
 class CalendarApplied:
-    """What applying a calendar did: `changed` is False when the stored one was the same."""
+    """The result of `Client.apply_calendar`.
+
+    Attributes:
+        calendar: The stored calendar.
+        created: The calendar did not exist before.
+        changed: False if the stored calendar was identical.
+    """
 
     calendar: Calendar
     created: bool
@@ -129,7 +158,14 @@ class CalendarApplied:
 
 @dataclass(frozen=True, kw_only=True)
 class CalendarStretch:
-    """Excluded instants without a gap, from one up to, not including, another; None: for ever."""
+    """A continuous excluded period.
+
+    Attributes:
+        from_time: The first excluded second.
+        to_time: The first instant after the period. None if the period never ends.
+        local_from, local_to: The same time as text, in the calendar's zone.
+        rules: A description of each rule that matches `from_time`.
+    """
 
     from_time: datetime
     to_time: datetime | None
@@ -140,5 +176,12 @@ class CalendarStretch:
 
 @dataclass(frozen=True, kw_only=True)
 class CalendarPreview:
+    """The result of `Client.preview_calendar`.
+
+    Attributes:
+        stretches: The excluded periods, earliest first.
+        warnings: Behaviour of the calendar that may be unintended.
+    """
+
     stretches: Sequence[CalendarStretch]
     warnings: Sequence[str]

@@ -1,7 +1,6 @@
-"""What a handler is given: which run and attempt this is, its token, and whether to go on.
+"""Every handler receives a `Context` that describes its attempt.
 
-A context belongs to one attempt. It can be used from the handler's thread and from others; it does
-no I/O of its own, the worker does.
+A context belongs to one attempt, and is safe to use from any thread.
 """
 
 from __future__ import annotations
@@ -30,33 +29,57 @@ _current: ContextVar[Context] = ContextVar("tocsin.context")
 
 
 def current() -> Context:
-    """The context of the handler that is running here. LookupError outside of one."""
+    """Returns the context of the handler that is running in this thread or task.
+
+    Raises:
+        LookupError: It is called outside a handler.
+    """
     return _current.get()
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Context:
-    """One attempt, as its handler sees it.
+    """One attempt of a run, passed to the handler as its first argument.
 
     Attributes:
-        run: `namespace/job/run`, the same for all attempts.
-        job: `namespace/job`.
-        attempt: from 1; of at most `max_attempts`.
-        nominal_time: the instant that the schedule names; None for a manual trigger.
-        due_time: when it was to run: the nominal time plus jitter, or the time of the trigger.
-        covers_from, covers_to: first and last nominal time that the run stands for.
-        covers_count: how many; exact up to 1,000, a floor beyond; 0 for a manual trigger.
-        fencing_token: rises with every attempt and every later run of a job that does not overlap:
-            a store that remembers the highest it has seen can refuse an older attempt.
-        idempotency_key: the same for all attempts, never used again: makes an effect happen once.
-        deadline: when the attempt timeout ends, by this machine's clock.
-        queue, handler, worker_id: where it came from, and who runs it.
-        checkpoint: what an earlier attempt of the run saved last; empty: nothing.
-        upstream_run: the run that this one comes after, or empty.
-        event: what happened, for a run of a subscription; None for its test by a trigger.
-        trigger_traceparent: the W3C trace context of the run's trigger, or empty.
-        span_traceparent: that of the attempt's OpenTelemetry span, or empty.
-        tracestate: the vendor data that accompanies `traceparent`, or empty.
+        run: The run's name, `namespace/job/run`. It is the same for all attempts.
+        job: The job's name, `namespace/job`.
+        attempt: The attempt's number, from 1.
+        max_attempts: The run's attempt limit.
+        nominal_time: The instant that the schedule names. None for a triggered run.
+        due_time: The nominal time plus jitter, or the time of the trigger.
+        covers_from: The first nominal time that the run covers.
+        covers_to: The last nominal time that the run covers.
+        covers_count: The number of nominal times that it covers. Exact up to 1,000, and a lower
+            bound above that. 0 for a triggered run.
+        fencing_token: Increases with every attempt, and with every later run of a job whose runs do
+            not overlap. A store that keeps the highest token can reject older attempts.
+        idempotency_key: The same for all attempts of this run, and never reused. Use it to make a
+            side effect happen once.
+        deadline: When the attempt times out, by this machine's clock.
+        queue: The queue that the run came from.
+        handler: The handler's name.
+        worker_id: This worker's ID.
+        checkpoint: The last checkpoint that an earlier attempt saved, or empty.
+        upstream_run: The run that started this one through `Job.after`, or empty.
+        event: The event that a subscription's run delivers. None for other runs, including a
+            triggered test of a subscription.
+        trigger_traceparent: The W3C trace context of the run's trigger, or empty.
+        span_traceparent: The trace context of the attempt's OpenTelemetry span, or empty.
+        tracestate: The vendor data that accompanies `traceparent`, or empty.
+        control: Used by the worker. Handlers do not need it.
+
+    Example:
+        >>> def export(ctx: Context, pages: int) -> None:
+        ...     for page in range(int(ctx.checkpoint or b"0"), pages):
+        ...         ctx.check()
+        ...         print("exporting page", page)
+        ...         ctx.save_checkpoint(b"%d" % (page + 1))
+        ...         ctx.progress((page + 1) / pages)
+        >>> run_handler(export, pages=4, attempt=2, checkpoint=b"2").progress
+        exporting page 2
+        exporting page 3
+        [0.75, 1.0]
     """
 
     run: str
@@ -84,39 +107,40 @@ class Context:
 
     @property
     def trace_id(self) -> str:
-        """32 hex digits that all attempts of the run share: the trigger's trace id, if any."""
+        """32 hex digits that all attempts share. It is the trigger's trace ID, if there is one."""
         return self.trigger_traceparent[3:35] or _hex(self.idempotency_key, 16)
 
     @property
     def traceparent(self) -> str:
-        """The attempt as a span of W3C trace context, for calls that it makes.
+        """The W3C `traceparent` to send with the attempt's outgoing calls.
 
         It names the attempt's OpenTelemetry span, or else the trigger's. Without either, the trace
-        id derives from the idempotency key and the span id from the fencing token.
+        ID derives from the idempotency key and the span ID from the fencing token.
         """
         if recorded := self.span_traceparent or self.trigger_traceparent:
             return recorded
         return f"00-{self.trace_id}-{_hex(f'{self.idempotency_key}@{self.fencing_token}', 8)}-01"
 
     def progress(self, done: float) -> None:
-        """Says how far the attempt is, 0 to 1; shown with the run from the next heartbeat on."""
+        """Reports progress from 0 to 1. It appears in `Run.progress` after the next heartbeat."""
         self.control.progress = min(1.0, max(0.0, done))
 
     def save_checkpoint(self, data: bytes, *, timeout: float = 30.0) -> None:
-        """Leaves something for the next attempt, in case this one does not come to its end.
+        """Saves data that the next attempt receives as `checkpoint`.
 
-        Returns once it is in the cluster's log; the next attempt then finds it in `checkpoint`. It
-        takes the place of what was saved before, and is gone when the run has succeeded. For
-        handlers that are plain functions; in async ones, `await save_checkpoint_async`.
+        It returns once the data is replicated. Each checkpoint replaces the previous one, and is
+        deleted when the run succeeds. In an async handler, use `save_checkpoint_async`.
 
         Args:
-            data: at most 16 KiB.
-            timeout: seconds to wait; what was handed over may be saved all the same.
+            data: At most 16 KiB.
+            timeout: Seconds to wait for the leader.
 
         Raises:
-            LeaseLost, Cancelled, ...: the attempt is to stop; nothing counts any more.
-            TimeoutError: no leader has taken it in time.
-            Overloaded: the cluster's `limits.total_checkpoints` is reached; nothing was saved.
+            ControlFlow: The attempt must stop, as in `check`.
+            TimeoutError: No leader confirmed it in time. It may still be saved.
+            Overloaded: The cluster has reached `limits.total_checkpoints`. Nothing was saved.
+            ValueError: `data` is too large.
+            TypeError: `data` is text.
         """
         self.check()
         saved = self._save(data)
@@ -127,7 +151,7 @@ class Context:
             raise TimeoutError(f"the checkpoint was not acknowledged in {timeout:g} s") from None
 
     async def save_checkpoint_async(self, data: bytes, *, timeout: float = 30.0) -> None:
-        """As `save_checkpoint`, for async handlers."""
+        """Saves a checkpoint from an async handler. Otherwise the same as `save_checkpoint`."""
         self.check()
         async with asyncio.timeout(timeout):
             await asyncio.wrap_future(self._save(data))
@@ -144,15 +168,19 @@ class Context:
         return self.control.save(bytes(data))
 
     def remaining(self) -> float:
-        """Seconds until the attempt timeout; never negative."""
+        """Returns the seconds left until the attempt times out, or 0 if it has."""
         return self.control.remaining()
 
     def check(self) -> None:
-        """Returns if the attempt may go on.
+        """Raises an exception if the attempt must stop. Call it regularly in a long handler.
+
+        `except Exception` does not catch these exceptions.
 
         Raises:
-            Cancelled, LeaseLost, TimedOut or Draining: it is to stop. Not an Exception, so that
-                `except Exception` lets it pass.
+            Cancelled: The run was cancelled.
+            LeaseLost: The lease has ended, and another attempt may be running.
+            TimedOut: The attempt timeout has passed.
+            Draining: The worker is shutting down.
         """
         stopped = self.control.stopped()
         if stopped is not None:
@@ -160,23 +188,23 @@ class Context:
 
     @property
     def stopped(self) -> ControlFlow | None:
-        """Why the attempt is to stop: what `check` would raise, or None."""
+        """The exception that `check` would raise, or None if the attempt may continue."""
         return self.control.stopped()
 
     def on_stop(self, callback: Callable[[ControlFlow], None]) -> Callable[[], None]:
-        """Has `callback` called when the attempt is to stop; at once if it already is.
+        """Registers a callback for when the attempt must stop. Calls it now if that is the case.
 
-        It is called on a thread of the worker and must not block. While an attempt takes its time
-        to stop, its lease may be lost as well: then the callback is called again, with LeaseLost.
+        The callback runs on a worker thread and must not block. If the lease is lost while the
+        attempt is stopping, it is called again with `LeaseLost`.
 
         Returns:
-            A function that takes the callback back.
+            A function that unregisters the callback.
         """
         return self.control.on_stop(callback)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Makes this the `current()` context for the duration of a `with` block."""
+        """Makes this the `current()` context inside a `with` block."""
         token = _current.set(self)
         try:
             yield

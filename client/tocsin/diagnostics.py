@@ -12,9 +12,10 @@ class DiskProbe:
     """A test of a node's data directory.
 
     Attributes:
-        min_free_bytes: the free space below which user writes stop.
-        sync_latency: the median of a few small synced writes.
-        error: why the test failed; empty if it succeeded.
+        free_bytes: The space available to the node.
+        min_free_bytes: The free space below which user writes stop.
+        sync_latency: The median of a few small synced writes.
+        error: Why the test failed. Empty if it succeeded.
     """
 
     free_bytes: int = 0
@@ -28,11 +29,15 @@ class NodeDiagnostics:
     """The result of `Client.node_diagnostics`.
 
     Attributes:
-        ca_bundle, certificate: what the node has loaded, in PEM.
-        schema, supported_schema: the log format in use, and the newest one that the node knows.
-        alarm_kinds: the kind of each active alarm, by its text.
+        node_id: The responding node.
+        ca_bundle: The CA certificates that it has loaded, in PEM.
+        certificate: The node certificate that it has loaded, in PEM.
+        schema: The log format in use.
+        supported_schema: The newest log format that it knows.
+        max_clock_skew: Its `raft.max_clock_skew`.
+        alarm_kinds: The kind of each active alarm, by its text.
         disk: None unless a probe was requested.
-        link_faults: why a member is not connected, by node id; empty unless a probe was requested.
+        link_faults: Why a member is not connected, by node ID. Empty unless a probe was requested.
     """
 
     node_id: str

@@ -1,37 +1,34 @@
-"""The exceptions of Tocsin's client library: what went wrong, and whether repeating can help.
+"""The exceptions of the client and worker libraries.
 
-    Exception
-    └── TocsinError
-        ├── ConfigError              endpoints or cluster file cannot be used; nothing was sent
-        ├── NotAHandler              a function was given that no worker has declared
-        ├── RunFailed                a run that was waited for did not succeed; has the runs
-        ├── WaitTimeout              runs have not ended in time, and go on; has the runs
-        └── ApiError                 a node refused, or no node answered; has reason, hint, metadata
-            ├── InvalidArgument      change the request; `field` says where
-            ├── NotFound             no such job, run or worker
-            ├── AlreadyExists        apply the job instead of creating it
-            ├── FailedPrecondition   the job or run is in another state
-            │   └── Fenced           a newer attempt owns the work: stop
-            ├── Conflict             somebody changed it in between: read it again, then repeat
-            ├── RevisionCompacted    a watch fell too far behind: list, then watch on from there
-            ├── NotAllowed           who you are, or what you may do
-            ├── Overloaded           nothing was written: repeat later
-            ├── OutcomeUnknown       may have taken effect: repeat under the same request id only
-            ├── DeadlineExceeded     no answer in time; may have taken effect, as above
-            └── Unavailable          no node could be reached
-                └── NoLeader         nodes answer, but none leads: repeat when a majority is up
-    ├── AttemptFailed                raised by a handler: this attempt failed, with a kind of error
-    │   ├── Permanent                ... and no further attempt can help
-    │   └── RetryLater               ... and the next one should wait at least this long
-    BaseException
-    └── ControlFlow                  an attempt is to stop now; `except Exception` does not catch it
-        ├── Cancelled                somebody asked for the end of the run
-        ├── LeaseLost                the right to this attempt is over; another may be running
-        ├── TimedOut                 the job's attempt timeout has passed
-        └── Draining                 the worker was told twice to stop
-
-This module only names errors and maps reasons to classes; it decides nothing about repeating calls
-(that is `_retry`) and knows no transport.
+Exception
+└── TocsinError
+    ├── ConfigError              the endpoints or credentials are unusable
+    ├── NotAHandler              no worker has registered the function
+    ├── RunFailed                an awaited run did not succeed
+    ├── WaitTimeout              an awaited run has not ended in time
+    ├── ApiError                 a call was rejected or got no response
+    │   ├── InvalidArgument      fix the request
+    │   ├── NotFound             check the name
+    │   ├── AlreadyExists        apply it instead of creating it
+    │   ├── FailedPrecondition   the current state does not allow the call
+    │   │   └── Fenced           the lease has ended: stop
+    │   ├── Conflict             read again, then retry
+    │   ├── RevisionCompacted    restart the watch
+    │   ├── NotAllowed           check the token and its roles
+    │   ├── Overloaded           retry later
+    │   ├── OutcomeUnknown       retry with the same request ID
+    │   ├── DeadlineExceeded     retry with the same request ID
+    │   └── Unavailable          no node is reachable
+    │       └── NoLeader         retry when a majority of the nodes is up
+    └── AttemptFailed            raise it in a handler to fail the attempt
+        ├── Permanent            fail the run without a retry
+        └── RetryLater           retry after a given delay
+BaseException
+└── ControlFlow                  the attempt must stop
+    ├── Cancelled                the run was cancelled
+    ├── LeaseLost                another attempt may be running
+    ├── TimedOut                 the attempt timeout has passed
+    └── Draining                 the worker is shutting down
 """
 
 from __future__ import annotations
@@ -76,22 +73,22 @@ __all__ = [
 
 
 class TocsinError(Exception):
-    """Everything that this library raises on its own account."""
+    """The base class of Tocsin's exceptions, except for `ControlFlow`."""
 
 
 class ConfigError(TocsinError):
-    """The endpoints or the cluster file cannot be used; the message says what to change."""
+    """The endpoints, cluster file or credentials are unusable. No request was sent."""
 
 
 class NotAHandler(TocsinError):
-    """The function cannot be named in a job: it is not declared with a worker's decorator."""
+    """No worker has registered the function, or its handler name or queue is ambiguous."""
 
 
 class RunFailed(TocsinError):
-    """Runs that were waited for did not succeed: they are FAILED or CANCELLED.
+    """A run that was awaited with `check=True` ended as FAILED or CANCELLED.
 
     Attributes:
-        runs: those that did not, as they ended.
+        runs: The runs that did not succeed, in their final state.
     """
 
     def __init__(self, message: str, *, runs: Sequence[Run]) -> None:
@@ -100,15 +97,15 @@ class RunFailed(TocsinError):
 
     @property
     def run(self) -> Run:
-        """The first of them."""
+        """The first run that did not succeed."""
         return self.runs[0]
 
 
 class WaitTimeout(TocsinError, TimeoutError):
-    """Runs have not ended in time. They go on: wait again, or cancel them.
+    """Awaited runs have not ended in time. They continue, so wait again or cancel them.
 
     Attributes:
-        runs: all that were waited for, in order, as they were last seen.
+        runs: All the awaited runs, in order, as they were last seen.
     """
 
     def __init__(self, message: str, *, runs: Sequence[Run]) -> None:
@@ -117,17 +114,24 @@ class WaitTimeout(TocsinError, TimeoutError):
 
 
 class ApiError(TocsinError):
-    """A call that a node refused, or that no node answered.
+    """A call was rejected or got no response.
 
     Attributes:
-        reason: stable UPPER_SNAKE word, as in `google.rpc.ErrorInfo`; empty if the node gave none.
-        message: one sentence for people, from the node.
-        metadata: details by name, as the reason defines them, such as `current_etag`.
-        field: path of the field at fault, for bad requests, such as `job.schedules[0].cron`.
-        hint: what to do about it, if anything is known to help.
-        request_id: the id under which a change may be repeated without doing it twice.
-        may_have_taken_effect: whether a try of this change got no clear answer, so that it may have
-            been done, whatever a later try was told.
+        reason: A stable code such as `JOB_NOT_FOUND`. Empty if the node gave none.
+        message: A description of the error. Its wording can change between releases.
+        metadata: Details that depend on the reason, such as `current_etag`.
+        field: The path of the invalid field, such as `job.schedules[0].cron`, or None.
+        hint: A suggested remedy, or None.
+        request_id: The ID with which the write can safely be repeated, or None.
+        may_have_taken_effect: A try of this write had an unknown outcome, so the write may have
+            succeeded despite this error.
+
+    Example:
+        >>> try:
+        ...     client.trigger("typo")
+        ... except ApiError as error:
+        ...     print(type(error).__name__, error.reason, error.may_have_taken_effect)
+        NotFound JOB_NOT_FOUND False
     """
 
     may_have_taken_effect = False
@@ -157,65 +161,69 @@ class ApiError(TocsinError):
 
 
 class InvalidArgument(ApiError):
-    """The request cannot be meant as it is; `field` and `hint` say what to change."""
+    """The request is invalid. `field` and `hint` say what to change."""
 
 
 class NotFound(ApiError):
-    """There is no job, run or worker of that name."""
+    """The named job, run, worker, calendar or other resource does not exist."""
 
 
 class AlreadyExists(ApiError):
-    """A job of that name exists; `apply_job` changes it instead."""
+    """The name is taken. `apply_job` and `apply_calendar` replace an existing definition."""
 
 
 class FailedPrecondition(ApiError):
-    """The job or run is in a state that does not allow this; repeating does not help by itself."""
+    """The current state does not allow the call. Retrying does not help until the state changes."""
 
 
 class Fenced(FailedPrecondition):
-    """A newer attempt owns the work that this token stood for: stop."""
+    """The lease has ended, or a newer attempt has advanced the fence. Stop the attempt."""
 
 
 class Conflict(ApiError):
-    """The job changed since its etag was read: read it again and repeat with the new one."""
+    """The resource has changed since it was read, or another change is in progress. Read again."""
 
 
 class RevisionCompacted(ApiError):
-    """The revision to resume a watch from is too old: list, then watch from what that returned."""
+    """The revision is too old to resume a watch from. Watch again from revision 0."""
 
 
 class NotAllowed(ApiError):
-    """The caller is not known, or may not do this."""
+    """The token is missing or invalid, or lacks the required role or grant."""
 
 
 class Overloaded(ApiError):
-    """The cluster has as much to do as it takes on; nothing was written, so repeat later."""
+    """The cluster is overloaded, its disk is full, or a quota is reached. Retry later.
+
+    The rejected request wrote nothing. `reason` is `OVERLOADED`, `DISK_FULL` or `QUOTA_EXCEEDED`.
+    """
 
 
 class OutcomeUnknown(ApiError):
-    """The change may or may not have taken effect; repeat it under the same `request_id` only."""
+    """The write may or may not have succeeded. Retry it only with the same `request_id`."""
 
 
 class DeadlineExceeded(ApiError):
-    """No final answer within the call's timeout; a change may have taken effect all the same."""
+    """No response arrived within the client's timeout. A write may still have succeeded."""
 
 
 class Unavailable(ApiError):
-    """No node could be reached within the call's timeout."""
+    """No node could serve the call within the client's timeout."""
 
 
 class NoLeader(Unavailable):
-    """Nodes answered, but none of them knew a leader: fewer than a majority of nodes are up."""
+    """Nodes responded, but none knew of a leader. Usually, fewer than a majority are up."""
 
 
 class AttemptFailed(TocsinError):
-    """Raised in a handler: the attempt failed, with a kind of error of the handler's own choosing.
+    """Raise this in a handler to fail the attempt with a chosen kind of error.
 
     Args:
-        message: for people; shown with the run.
-        kind: compared with `RetryPolicy.non_retryable_errors`; default: the exception's class name.
-        retryable: whether another attempt can help.
-        retry_after: wait at least this long before it; None: as the job's retry policy says.
+        message: A description to show with the run.
+        kind: Compared with `RetryPolicy.non_retryable_errors`. Default: the exception's class name.
+        retryable: Whether the run may be retried.
+        retry_after: The minimum delay before the next attempt. Default: as in the job's retry
+            policy.
     """
 
     def __init__(
@@ -233,17 +241,17 @@ class AttemptFailed(TocsinError):
 
 
 class Permanent(AttemptFailed):
-    """Raised in a handler: the attempt failed, and no further attempt can help."""
+    """Raise this in a handler to fail the run without further attempts."""
 
     def __init__(self, message: str = "", *, kind: str | None = None) -> None:
         super().__init__(message, kind=kind, retryable=False)
 
 
 class RetryLater(AttemptFailed):
-    """Raised in a handler: the attempt failed, and the next one should wait at least `after`.
+    """Raise this in a handler to fail the attempt and delay the next one.
 
     Args:
-        after: a timedelta, or seconds.
+        after: The minimum delay, as a timedelta or in seconds.
     """
 
     def __init__(
@@ -254,23 +262,23 @@ class RetryLater(AttemptFailed):
 
 
 class ControlFlow(BaseException):
-    """An attempt is to stop now. Not an Exception, so that `except Exception` lets it pass."""
+    """The attempt must stop. It is not an `Exception`, so `except Exception` does not catch it."""
 
 
 class Cancelled(ControlFlow):
-    """Somebody asked for the end of the run."""
+    """The run was cancelled."""
 
 
 class LeaseLost(ControlFlow):
-    """The right to this attempt is over or was not renewed; another attempt may be running."""
+    """The lease has ended or could not be renewed. Stop now: another attempt may be running."""
 
 
 class TimedOut(ControlFlow):
-    """The job's attempt timeout has passed."""
+    """The attempt timeout has passed."""
 
 
 class Draining(ControlFlow):
-    """The worker was told a second time to stop, and does not wait for its handlers any longer."""
+    """The worker is shutting down and has stopped waiting for its handlers."""
 
 
 _BY_REASON: Mapping[str, type[ApiError]] = {
@@ -306,5 +314,5 @@ _BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 def error_class(code: str, reason: str) -> type[ApiError]:
-    """The exception class for an answer: by its reason, else by its gRPC status code's name."""
+    """Returns the exception class for an error's reason, or else for its gRPC code's name."""
     return _BY_REASON.get(reason) or _BY_CODE.get(code) or ApiError

@@ -1,15 +1,11 @@
-"""Guards for what handlers write: a target that remembers the highest token refuses older attempts.
+"""Guards that stop an older attempt from overwriting the work of a newer one.
 
-    SqlFence      rows with a column for the token, over any DB-API connection
-    fenced        the same for SQLAlchemy statements
-    write_file    files
-    http_headers  for services that compare for themselves
+The target stores the highest fencing token that has written to it, and the write itself compares
+tokens, so there is no gap between check and write. A guard raises `LeaseLost` if a newer attempt or
+a later run has written first, which ends the handler quietly.
 
-The comparison is part of the write, so nothing can come between them. All of these raise LeaseLost
-when a newer attempt, or a later run, has been there before: not an Exception, so it ends the
-handler quietly. Equal tokens pass, since one attempt may write many times; runs that may overlap
-can share a token, so what excludes them from each other must be the job or a limit. See
-docs/guide/fencing.md.
+Equal tokens pass, because one attempt can write many times. Overlapping runs can share a token, so
+use the job's overlap policy or a limit to keep them apart. See docs/guide/fencing.md.
 """
 
 from __future__ import annotations
@@ -56,19 +52,33 @@ _S = TypeVar("_S")
 
 
 class Connection(Protocol):
-    """A DB-API 2 connection, as far as it is needed here."""
+    """A synchronous DB-API 2 connection."""
 
-    def cursor(self) -> Any: ...
+    def cursor(self) -> Any:
+        """Returns a new cursor."""
+        ...
 
 
 class SqlFence:
-    """A table whose rows carry the highest token that has written them, in a BIGINT column.
+    """Guards a table whose rows store the highest token that wrote them, in a BIGINT column.
 
-    It only adds statements to the caller's transaction, and commits nothing.
+    It runs statements in the caller's transaction, and never commits.
 
     Args:
-        table, fence: names of the table and of its column; never from outside the program.
-        paramstyle: of the driver, as its module says; None: asked of the connection's module.
+        table, fence: The names of the table and its token column. Never take them from user input.
+        paramstyle: The driver's DB-API `paramstyle`. Default: detected from the connection.
+
+    Example:
+        >>> db = sqlite3.connect(":memory:")
+        >>> _ = db.execute("CREATE TABLE report (id INTEGER PRIMARY KEY, body TEXT, fence BIGINT)")
+        >>> fence = SqlFence("report")
+        >>> fence.upsert(db, 9, key={"id": 1}, set={"body": "new"})
+        >>> try:
+        ...     fence.update(db, 8, where={"id": 1}, set={"body": "old"})
+        ... except LeaseLost as error:
+        ...     print(error)
+        token 8 is stale: a newer attempt has written report
+        >>> db.close()
     """
 
     def __init__(self, table: str, fence: str = "fence", *, paramstyle: str | None = None) -> None:
@@ -84,14 +94,15 @@ class SqlFence:
         where: Mapping[str, object],
         set: Mapping[str, object],
     ) -> int:
-        """Changes rows, if no higher token has written them; how many.
+        """Updates the matching rows unless a higher token has written them. Returns their count.
 
             UPDATE table SET ..., fence = :token WHERE ... AND fence <= :token
 
         Raises:
-            LeaseLost: a matching row has a higher token. Roll back: others may have changed.
-            LookupError: there is no such row at all.
-            TypeError: the connection is async.
+            LeaseLost: A matching row has a higher token. Roll back, because other rows may have
+                been updated.
+            LookupError: No row matches.
+            TypeError: The connection is async.
         """
         database = Database(connection, self._paramstyle)
         table = database.quote(self._table)
@@ -118,12 +129,13 @@ class SqlFence:
         key: Mapping[str, object],
         set: Mapping[str, object],
     ) -> None:
-        """Writes the row of a unique key, new or not, if no higher token has written it.
+        """Inserts or updates the row with a unique key, unless a higher token has written it.
 
-        For databases that know ON CONFLICT, as PostgreSQL and SQLite do.
+        The database must support `ON CONFLICT`, as PostgreSQL and SQLite do.
 
         Raises:
-            LeaseLost: a higher token was there before.
+            LeaseLost: The row has a higher token.
+            TypeError: The connection is async.
         """
         database = Database(connection, self._paramstyle)
         quote, parameters = database.quote, database.parameters()
@@ -158,12 +170,15 @@ class SqlFence:
 
 
 def fenced(statement: _S, column: Any, token: int) -> _S:
-    """An SQLAlchemy UPDATE or DELETE that changes only rows whose fence is not above `token`.
+    """Restricts an SQLAlchemy UPDATE or DELETE to rows whose token is not above `token`.
 
-    An update raises the fence as well. Pass its result to `require_row`:
+    An update also stores `token` in `column`. Pass the statement's result to `require_row`.
 
-        change = fenced(update(report).where(report.c.id == 7), report.c.fence, ctx.fencing_token)
-        require_row(connection.execute(change.values(body=body)), ctx.fencing_token)
+    Example:
+        >>> def save(ctx: Context, connection, table, body: str) -> None:
+        ...     row = table.update().where(table.c.id == 7).values(body=body)
+        ...     result = connection.execute(fenced(row, table.c.fence, ctx.fencing_token))
+        ...     require_row(result, ctx.fencing_token)
     """
     changed: Any = statement
     changed = changed.where((column <= token) | column.is_(None))
@@ -174,10 +189,11 @@ def fenced(statement: _S, column: Any, token: int) -> _S:
 
 
 def require_row(result: Any, token: int) -> None:
-    """Raises LeaseLost if a guarded statement changed nothing; takes results and DB-API cursors.
+    """Checks that a guarded statement changed a row. Takes an SQLAlchemy result or a cursor.
 
-    A row that does not exist cannot be told from one that a newer attempt has written.
-    Raises RuntimeError if the driver does not report a row count.
+    Raises:
+        LeaseLost: No row changed: either a newer attempt has written it, or it does not exist.
+        RuntimeError: The driver does not report a row count.
     """
     if row_count(result) == 0:
         raise _lost(token, "the row")
@@ -187,13 +203,21 @@ def require_row(result: Any, token: int) -> None:
 
 
 def write_file(path: str | Path, data: bytes, *, token: int) -> None:
-    """Replaces a file as a whole, if no higher token has written it.
+    """Replaces a file atomically, unless a higher token has written it.
 
-    The highest token is kept beside it, in `<path>.fence`, which is locked meanwhile. For local
-    file systems, and writers that all go this way: locks of network file systems promise less.
+    The highest token is stored in `<path>.fence`, which is locked during the write. Every writer
+    must use this function. Use a local file system, because network locks give weaker guarantees.
 
     Raises:
-        LeaseLost: a higher token was there before; the file is as it was.
+        LeaseLost: A higher token has written the file. It is unchanged.
+
+    Example:
+        >>> write_file("report.csv", b"new", token=9)
+        >>> try:
+        ...     write_file("report.csv", b"old", token=8)
+        ... except LeaseLost as error:
+        ...     print(error)
+        token 8 is stale: a newer attempt has written report.csv
     """
     target = Path(path)
     with _locked(target.with_name(f"{target.name}.fence")) as fence:
@@ -246,7 +270,13 @@ def _replace(target: Path, data: bytes) -> None:
 
 
 def http_headers(context: Context) -> dict[str, str]:
-    """Headers that tell a service which attempt calls, so that it can refuse older ones."""
+    """Returns HTTP headers that identify the attempt, so that a service can reject older ones.
+
+    Example:
+        >>> headers = run_handler(http_headers, fencing_token=42).result
+        >>> headers["Tocsin-Fencing-Token"], headers["Idempotency-Key"]
+        ('42', 'default/test/manual-1#1')
+    """
     headers = {
         FENCING_TOKEN_HEADER: str(context.fencing_token),
         IDEMPOTENCY_KEY_HEADER: context.idempotency_key,

@@ -1,12 +1,8 @@
-"""Effects in a database that happen once, however many attempts a run takes.
+"""Makes a database change happen once, however many attempts a run takes.
 
-    with once(connection, ctx.idempotency_key) as first:
-        if first:
-            connection.execute("UPDATE account SET balance = balance - 10 WHERE id = 7")
-
-The key is stored in the transaction of the effect, so either both are there or neither. Two
-attempts at one time wait for each other at the key. It is for effects in this database alone: what
-a mail server has sent, no transaction takes back.
+The idempotency key is stored in the same transaction as the change, so both commit or neither does.
+Concurrent attempts wait for each other on the key. This covers only changes in that database: a
+rollback cannot recall an email.
 """
 
 from __future__ import annotations
@@ -25,20 +21,26 @@ _IN_FAILED_TRANSACTION = "25P02"  # PostgreSQL's SQLSTATE
 
 
 class Transactional(Protocol):
-    """A DB-API 2 connection, as far as it is needed here."""
+    """A synchronous DB-API 2 connection with transactions."""
 
-    def cursor(self) -> Any: ...
+    def cursor(self) -> Any:
+        """Returns a new cursor."""
+        ...
 
-    def commit(self) -> None: ...
+    def commit(self) -> None:
+        """Commits the transaction."""
+        ...
 
-    def rollback(self) -> None: ...
+    def rollback(self) -> None:
+        """Rolls back the transaction."""
+        ...
 
 
 def create_table(connection: Transactional, *, table: str = TABLE) -> None:
-    """Makes the table of the keys, unless it is there, and commits.
+    """Creates the table of keys if it does not exist, and commits.
 
-    Rows are never removed by Tocsin; `done_time` lets you remove those that no attempt can ask for
-    any more, that is, older than your jobs' retries and pauses can take.
+    Tocsin never deletes its rows. Use the `done_time` column to delete those older than your jobs'
+    longest retries and pauses.
     """
     database = Database(connection)
     statement = (
@@ -62,19 +64,30 @@ def create_table(connection: Transactional, *, table: str = TABLE) -> None:
 def once(
     connection: Transactional, key: str, *, table: str = TABLE, paramstyle: str | None = None
 ) -> Iterator[bool]:
-    """A transaction that says whether the effect is still to be made.
+    """Opens a transaction, and yields True unless a committed one has already used `key`.
 
-    Commits at the end of the block, rolls back if it raises: what else the transaction holds goes
-    the same way. For PostgreSQL and SQLite, or what knows ON CONFLICT DO NOTHING as they do.
+    It commits the whole transaction at the end of the block, or rolls it back if the block raises.
+    The database must support `ON CONFLICT DO NOTHING`, as PostgreSQL and SQLite do.
 
     Args:
-        connection: not in autocommit mode; the table was made with `create_table`.
-        key: such as `ctx.idempotency_key`, or that and a part of the work: f"{key}/{account}".
+        connection: A connection that is not in autocommit mode. Call `create_table` first.
+        key: Usually `ctx.idempotency_key`, with a suffix if the run makes several changes. 1 to 512
+            characters.
 
     Raises:
-        ValueError: the connection commits each statement by itself, or the key is too long.
-        TypeError: the connection is async.
-        RuntimeError: the transaction failed or was rolled back inside the block.
+        ValueError: The connection is in autocommit mode, or the key is empty or too long.
+        TypeError: The connection is async.
+        RuntimeError: The transaction failed or was rolled back inside the block.
+
+    Example:
+        >>> db = sqlite3.connect(":memory:")
+        >>> create_table(db)
+        >>> def charge(ctx: Context) -> str:
+        ...     with once(db, ctx.idempotency_key) as first:
+        ...         return "charged" if first else "already charged"
+        >>> [run_handler(charge, attempt=n).result for n in (1, 2)]
+        ['charged', 'already charged']
+        >>> db.close()
     """
     if not 1 <= len(key) <= KEY_LENGTH_MAX:
         raise ValueError(f"the key has {len(key)} characters, expected 1 to {KEY_LENGTH_MAX}")

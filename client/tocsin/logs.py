@@ -1,11 +1,4 @@
-"""Log records that say which attempt they are from.
-
-    handler = logging.StreamHandler()
-    handler.addFilter(AttemptFilter())
-    handler.setFormatter(logging.Formatter("%(levelname)s %(attempt_name)s%(message)s"))
-
-A filter on a logger sees only what is logged through that logger; on a handler it sees everything.
-"""
+"""Adds the current attempt to `logging` records."""
 
 from __future__ import annotations
 
@@ -17,13 +10,20 @@ __all__ = ["AttemptFilter"]
 
 
 class AttemptFilter(logging.Filter):
-    """Lets every record pass, and adds the attempt whose handler logged it.
+    """A logging filter that adds the current attempt to each record, and drops none.
 
-    Fields added: `run`, `job`, `attempt`, `fencing_token`, `trace_id`; empty or 0 outside of a
-    handler. `attempt_name` is "[run #attempt] " for text formats, or empty.
+    It sets `run`, `job`, `attempt`, `fencing_token` and `trace_id`, which are empty or 0 outside a
+    handler. It also sets `attempt_name` to `[run #attempt] `, or to empty text. Add it to a logging
+    handler: on a logger, it sees only that logger's own records.
+
+    Example:
+        >>> output = logging.StreamHandler()
+        >>> output.addFilter(AttemptFilter())
+        >>> output.setFormatter(logging.Formatter("%(levelname)s %(attempt_name)s%(message)s"))
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
+        """Adds the attempt's fields to a record, and returns True."""
         try:
             context = current()
         except LookupError:

@@ -1,7 +1,7 @@
-"""The values users write to say when a job runs: Cron, Every and At.
+"""Schedules say when a job runs.
 
-They hold what was written and refuse only what cannot be meant at all. Whether an expression or a
-zone is good, and when it fires, the node decides: it is the one that evaluates schedules.
+The cluster validates cron expressions and time zones when a job is stored. Use `Client.preview` to
+check a schedule first.
 """
 
 from __future__ import annotations
@@ -16,7 +16,15 @@ __all__ = ["At", "Cron", "DstFold", "DstGap", "Every", "Schedule", "duration", "
 
 
 class DstGap(enum.StrEnum):
-    """What to do with a local time that the clocks jump over."""
+    """What happens to a local time that a clock change skips.
+
+    Attributes:
+        AUTO: NEXT for fixed-time schedules and gaps of up to 3 hours. SKIP for longer gaps and for
+            interval-like schedules.
+        SKIP: Do not fire.
+        NEXT: Fire once, at the first instant after the gap.
+        SHIFT: Fire later by the length of the gap.
+    """
 
     AUTO = "AUTO"
     SKIP = "SKIP"
@@ -25,7 +33,14 @@ class DstGap(enum.StrEnum):
 
 
 class DstFold(enum.StrEnum):
-    """What to do with a local time that the clocks show twice."""
+    """Which instant fires when a clock change repeats a local time.
+
+    Attributes:
+        AUTO: FIRST for fixed-time schedules, and BOTH for interval-like schedules.
+        FIRST: The earlier instant.
+        SECOND: The later instant.
+        BOTH: Both instants.
+    """
 
     AUTO = "AUTO"
     FIRST = "FIRST"
@@ -35,13 +50,23 @@ class DstFold(enum.StrEnum):
 
 @dataclass(frozen=True)
 class Cron:
-    """A cron expression, in a time zone of its own.
+    """A cron expression in a time zone.
 
     Attributes:
-        expr: 5 fields (minute hour day month weekday), or 6 with seconds first.
-        time_zone: IANA key; UTC unless given, never the zone of the machine.
-        dst_gap, dst_fold: what clock changes do to it; AUTO decides by the kind of expression.
-        start_time, end_time: no nominal time before, none after; aware datetimes.
+        expr: 5 fields (minute, hour, day, month, weekday), or 6 with seconds first.
+        time_zone: An IANA time zone. The machine's own zone is never used.
+        dst_gap: What happens to a local time that a clock change skips.
+        dst_fold: Which instant fires when a clock change repeats a local time.
+        start_time: An aware datetime before which the schedule does not fire.
+        end_time: An aware datetime after which the schedule does not fire.
+
+    Raises:
+        ValueError: A datetime is naive, or a DST policy is unknown.
+
+    Example:
+        >>> weekdays = Cron("30 7 * * MON-FRI", "America/New_York")
+        >>> client.preview(weekdays).fires[0].local_time
+        '2027-01-01 07:30 EST'
     """
 
     expr: str
@@ -58,11 +83,20 @@ class Cron:
 
     @classmethod
     def every(cls, interval: timedelta | str, start: datetime, time_zone: str = "UTC") -> Cron:
-        """Every N days or weeks at the same local time, also across DST changes.
+        """Returns a schedule that fires every N days or weeks at the same local time.
+
+        Unlike `Every`, it keeps its local time across DST changes.
 
         Args:
-            interval: whole days or weeks, such as "2w".
-            start: the first occurrence. A naive datetime is a local time in `time_zone`.
+            interval: Whole days or weeks, such as `2w`.
+            start: The first occurrence. A naive datetime is a local time in `time_zone`.
+
+        Raises:
+            ValueError: The interval is not a whole number of days.
+
+        Example:
+            >>> Cron.every("2w", datetime(2027, 3, 1, 9), "America/New_York").expr
+            '@every 2w from 2027-03-01T09:00'
         """
         days, rest = divmod(duration(interval), timedelta(days=1))
         if rest or days < 1:
@@ -78,12 +112,20 @@ class Cron:
 
 @dataclass(frozen=True, init=False)
 class Every:
-    """A fixed interval, counted from `start_time`, or from the job's creation.
+    """A fixed interval, which DST does not affect.
 
     Attributes:
-        interval: whole seconds, at least one; a timedelta, or text such as "90s" or "1h30m".
-        start_time: the anchor, itself the first nominal time.
-        end_time: no nominal time after it.
+        interval: Whole seconds, at least 1. Give a timedelta, or text such as `90s` or `1h30m`.
+        start_time: The first occurrence, as an aware datetime. Without it, the interval counts from
+            the job's creation.
+        end_time: An aware datetime after which the schedule does not fire.
+
+    Raises:
+        ValueError: The text is not a duration, or a datetime is naive.
+
+    Example:
+        >>> print(Every("1h30m").interval)
+        1:30:00
     """
 
     interval: timedelta
@@ -104,10 +146,18 @@ class Every:
 
 @dataclass(frozen=True)
 class At:
-    """Once, at this whole second; a time in the past runs at once, marked late.
+    """A single time. A time in the past runs immediately and is marked late.
 
     Attributes:
-        time: an aware datetime.
+        time: An aware datetime, in whole seconds.
+
+    Raises:
+        ValueError: The datetime is naive.
+
+    Example:
+        >>> launch = At(datetime(2027, 6, 1, 12, tzinfo=UTC))
+        >>> print(client.apply_job("launch", handler=report, schedule=launch).job.next_fire_time)
+        2027-06-01 12:00:00+00:00
     """
 
     time: datetime
@@ -120,10 +170,10 @@ Schedule = Cron | Every | At
 
 
 def duration(value: timedelta | str) -> timedelta:
-    """Reads a duration: a timedelta, or text of numbers with units, such as "1h30m" or "500ms".
+    """Converts text such as `1h30m` or `500ms` to a timedelta. A timedelta is returned unchanged.
 
     Raises:
-        ValueError: a number without a unit, or anything else that is not a duration.
+        ValueError: The text is not a duration. Every number needs a unit.
     """
     if isinstance(value, timedelta):
         return value
@@ -139,10 +189,10 @@ def duration(value: timedelta | str) -> timedelta:
 
 
 def instant(value: datetime) -> datetime:
-    """The same instant in UTC.
+    """Converts an aware datetime to UTC.
 
     Raises:
-        ValueError: the datetime has no time zone, so it does not say which instant it means.
+        ValueError: The datetime is naive.
     """
     if value.tzinfo is None:
         raise ValueError(f"{value.isoformat()} has no time zone: use an aware datetime")

@@ -1,12 +1,9 @@
-"""Tests of jobs and handlers, without processes, ports and sleeps.
+"""Tests jobs and handlers without processes, ports or sleeps.
 
-    run_handler      calls one handler as a worker would, with a context, and without a cluster
-    Cluster          nodes in this process: the real scheduler, state machine and API, in time that
-                     passes when the test says so
-
-Needs `pip install 'tocsin[node]'` for the cluster. Two things are not the real ones: Raft (one log
-in memory; elections take no time) and the network (calls go from memory to memory). What these two
-do to a cluster is Tocsin's to test, not its users'.
+`run_handler` calls one handler without a cluster. `Cluster` runs the real scheduler, state machine
+and API in this process, on a clock that the test controls. It replaces Raft with one in-memory log
+and instant elections, and the network with in-memory calls. `Cluster` needs `pip install
+'tocsin[node]'`.
 """
 
 from __future__ import annotations
@@ -50,13 +47,13 @@ _INSTALL = "tocsin.testing.Cluster needs the server: pip install 'tocsin[node]'"
 
 @dataclass(kw_only=True)
 class HandlerRun(Generic[_T]):
-    """What a handler did.
+    """The result of `run_handler`.
 
     Attributes:
-        result: what it returned, as JSON would give it back.
-        context: what it was called with.
-        progress: what it said of its progress, in order.
-        checkpoints: what it saved, in order.
+        result: What the handler returned, after a round trip through JSON.
+        context: The context that it was called with.
+        progress: The progress values that it reported, in order.
+        checkpoints: The checkpoints that it saved, in order.
     """
 
     result: _T
@@ -119,21 +116,26 @@ def run_handler(
     payload: bytes | None = None,
     **more_arguments: object,
 ) -> Any:
-    """Calls a handler as a worker would: a plain function at once, an async one when awaited.
+    """Calls a handler as a worker would, and returns a `HandlerRun`. Await it for an async handler.
 
-    Arguments and result go through JSON, as between nodes and workers, so what would not fit there
-    does not fit here. What the handler raises is raised.
+    Arguments and results pass through JSON, as they do in a cluster. An exception from the handler
+    propagates.
 
     Args:
-        function: as given to `Worker.handler`.
-        attempt, fencing_token, checkpoint, event, nominal_time, run: what the context says.
-        timeout: the attempt timeout, as `remaining()` and `deadline` say it: timedelta or seconds.
-        stopped: what `check()` raises from the beginning, such as `Cancelled("not wanted")`.
-        arguments: the handler's arguments, beside those given by name.
-        payload: for raw handlers, instead of arguments.
+        function: The handler.
+        attempt, fencing_token, checkpoint, event, nominal_time, run: Values for the context.
+        timeout: The attempt timeout for `remaining()` and `deadline`, as a timedelta or in seconds.
+        stopped: An exception for `check()` to raise from the start, such as `Cancelled("test")`.
+        arguments: Handler arguments whose names clash with these options.
+        payload: The bytes for a raw handler, instead of arguments.
+        more_arguments: The handler's arguments.
 
     Raises:
-        AttemptFailed: arguments or result that a worker would refuse.
+        AttemptFailed: A worker would reject the arguments or the result.
+
+    Example:
+        >>> run_handler(report, region="eu").result
+        {'region': 'eu'}
     """
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     progress: list[float] = []
@@ -216,7 +218,7 @@ def _json(arguments: Mapping[str, object]) -> bytes:
 
 @dataclass(frozen=True, kw_only=True)
 class HandlerError:
-    """What a handler raised in an attempt, whatever became of the run."""
+    """An exception that a handler raised in one attempt, whatever the outcome of the run."""
 
     run: str
     attempt: int
@@ -228,12 +230,26 @@ class HandlerError:
 
 
 class Cluster:
-    """Nodes in this process whose clock stands until it is advanced; made by `embedded`.
+    """An in-process cluster whose clock moves only when you advance it. Create it with `embedded`.
 
     Attributes:
-        client: an AsyncClient of this cluster, as any other.
-        handler_errors: what handlers of workers served here have raised, oldest first. If the test
-            fails, they are told with its failure.
+        client: An `AsyncClient` for this cluster.
+        handler_errors: A `HandlerError` for each exception that a served handler raised, oldest
+            first. If the `with` block raises, they are added to its exception as a note.
+
+    Example:
+        >>> async def test_daily_report():
+        ...     worker = Worker()
+        ...     worker.add_handler("report", report)
+        ...     async with Cluster.embedded(nodes=3, now="2027-01-01T06:00:00Z") as cluster:
+        ...         await cluster.serve(worker)
+        ...         await cluster.client.apply_job(handler=report, schedule=Cron("0 7 * * *"))
+        ...         await cluster.kill_leader()
+        ...         await cluster.advance("2h")
+        ...         for run in await cluster.runs("report"):
+        ...             print(run.name, run.state)
+        >>> asyncio.run(test_daily_report())
+        default/report/20270101T070000Z SUCCEEDED
     """
 
     def __init__(self, embedded: EmbeddedCluster) -> None:
@@ -243,25 +259,24 @@ class Cluster:
         self.client = AsyncClient(self._pool())
 
     def sync_client(self) -> Client:
-        """A client for code without an event loop; `with` closes it."""
+        """Returns a new blocking `Client` for this cluster. Use it in a `with` block."""
         return Client(self._pool())
 
     @staticmethod
     def embedded(
         nodes: int = 1, now: datetime | str = NOW, *, patience: float = PATIENCE
     ) -> Cluster:
-        """A cluster for `with` or `async with`, which starts it and closes it.
+        """Creates a cluster. Use it in `with` or `async with`, which starts and closes it.
 
-        It points `zoneinfo` at the time zones that come with Tocsin, for this process.
+        It makes `zoneinfo` use Tocsin's time zone database, for the whole process.
 
         Args:
             nodes: 1 or 3.
-            now: what its clock says at first: an aware datetime, or text such as
-                "2026-11-29T06:59:58Z".
-            patience: real seconds that handlers may take at one instant of the cluster's time.
+            now: The initial time, as an aware datetime or text such as `2026-11-29T06:59:58Z`.
+            patience: The real seconds that handlers may take at one instant of cluster time.
 
         Raises:
-            RuntimeError: the server is not installed.
+            RuntimeError: The `node` extra is not installed.
         """
         try:
             from tocsin_node.embedded.cluster import EmbeddedCluster  # noqa: PLC0415
@@ -310,26 +325,27 @@ class Cluster:
 
     @property
     def now(self) -> datetime:
-        """What the clock of the cluster says."""
+        """The current cluster time."""
         return datetime.fromtimestamp(self._embedded.wall_ms() / 1_000, UTC)
 
     async def advance(
         self, to: datetime | timedelta | str | float, *, while_running: bool = False
     ) -> None:
-        """Lets time pass; returns when everything that was to happen meanwhile has happened.
+        """Moves the clock forward, and returns once everything that was due has happened.
 
-        At each instant time waits until handlers have ended, so that a run that takes a moment in
-        reality takes none here. A handler that is to take time uses `sleep`.
+        The clock stops at each instant until handlers have returned, so they take no cluster time
+        unless they call `sleep`.
 
         Args:
-            to: an instant (aware datetime, or text such as "2026-11-29T07:00:01Z"), or how long: a
-                timedelta, text such as "1h30m", or seconds.
-            while_running: do not wait for handlers to end. Time passes bit by bit while any run is
-                leased, some thousand times faster than in reality, so prefer minutes to months.
+            to: An instant, as an aware datetime or text such as `2026-11-29T07:00:01Z`. Or a
+                duration, as a timedelta, seconds or text such as `1h30m`.
+            while_running: Do not wait for handlers. While a run is leased, the clock then moves a
+                few thousand times faster than real time, so advance by minutes rather than months.
 
         Raises:
-            StillRunning: handlers do not end; names their runs. Time has stopped at that instant.
-            ValueError: the instant has passed.
+            StillRunning: A handler did not return within `patience`. The message names its run, and
+                the clock has stopped at that instant.
+            ValueError: The instant has passed.
         """
         target = self._target(to)
         await self._call(
@@ -339,7 +355,7 @@ class Cluster:
         )
 
     async def sleep(self, seconds: float) -> None:
-        """Sleeps in the cluster's time; for handlers that are to take time while it is advanced."""
+        """Sleeps in cluster time. Await it in a handler to simulate slow work."""
         await self._call(lambda embedded: embedded.rest(seconds))
 
     def _target(self, to: datetime | timedelta | str | float) -> datetime:
@@ -352,9 +368,9 @@ class Cluster:
     # Workers and runs
 
     async def serve(self, worker: Worker) -> None:
-        """Has a worker take runs from this cluster until it is closed; its endpoints do not matter.
+        """Connects a worker to this cluster until the cluster closes, ignoring its endpoints.
 
-        Async handlers run on the calling loop, plain functions on threads of their own.
+        Async handlers run on the calling event loop, and other handlers on threads.
         """
         session = worker._open(
             self._pool,
@@ -370,13 +386,13 @@ class Cluster:
         await self._welcomed(session, 0)
 
     async def runs(self, job: str) -> list[Run]:
-        """The runs of a job, in the order in which they were made.
+        """Returns a job's runs, oldest first.
 
         Args:
-            job: a bare name is a job of the namespace `default`; `billing/` is a namespace.
+            job: A job name, or a namespace with a trailing slash, such as `billing/`.
 
         Raises:
-            NotFound: there is no such job, and no run of one that was deleted.
+            NotFound: The job does not exist and has no retained runs.
         """
         parent = job if "/" in job else f"default/{job}"
         found = [run async for run in self.client.list_runs(parent.removesuffix("/"))]
@@ -387,10 +403,10 @@ class Cluster:
     # What goes wrong
 
     async def kill_leader(self) -> str:
-        """The leader is gone from one moment to the next; returns its node id.
+        """Kills the leader, and returns its node ID once the workers have found a new one.
 
-        Another node leads at once, and the workers have found it when this returns. Where there is
-        one node it is started again, with nothing but its log. Of three nodes two must be up.
+        A single node is restarted from its log. With three nodes, two must remain up, so call
+        `start_node` before killing another.
         """
         before = [(session, session.welcomes) for _, session, _ in self._served]
         killed = await self._call(lambda embedded: embedded.kill_leader())
@@ -399,16 +415,16 @@ class Cluster:
         return killed
 
     async def start_node(self, node_id: str) -> None:
-        """Starts a node again that was killed."""
+        """Restarts a node that was killed."""
         await self._call(lambda embedded: embedded.start_node(node_id))
 
     async def expire_lease(self, run: Run | str) -> None:
-        """Ends the lease of a run, as if its worker had been silent for too long.
+        """Expires a run's lease, as if its worker had stopped sending heartbeats.
 
-        The attempt counts as failed, and the handler, if it still runs, is told LeaseLost.
+        The attempt counts as failed. If the handler is still running, it gets `LeaseLost`.
 
         Raises:
-            LookupError: the run has no lease.
+            LookupError: The run is not leased.
         """
         name = run if isinstance(run, str) else run.name
         await self._call(lambda embedded: embedded.expire_lease(name))

@@ -1,7 +1,7 @@
-"""The values that the client takes and returns: frozen, with times as aware UTC datetimes.
+"""The immutable values that the client takes and returns.
 
-Fields marked "out" are set by the cluster and ignored when sent. Nothing here does I/O or decides
-anything; `_convert` turns these into protocol messages and back.
+Times are aware datetimes in UTC. The cluster sets fields marked "Output only", and ignores them in
+requests. An enum's UNKNOWN stands for a value that is newer than this library.
 """
 
 from __future__ import annotations
@@ -67,9 +67,18 @@ __all__ = [
 
 
 class OverlapPolicy(enum.StrEnum):
-    """What happens to an occurrence while an earlier run of the job is under way."""
+    """What happens to an occurrence while an earlier run of the job is unfinished.
 
-    DEFAULT = "DEFAULT"  # as the cluster is configured; shipped: QUEUE_ONE
+    Attributes:
+        DEFAULT: Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE.
+        SKIP: Record the occurrence as skipped.
+        QUEUE_ONE: Keep one pending run, which also covers any later occurrences.
+        QUEUE_ALL: Queue a run for each occurrence. Once 100 are pending, the last covers the rest.
+        CANCEL_RUNNING: Cancel the earlier run, and start the new one when it has ended.
+        ALLOW: Let runs execute concurrently.
+    """
+
+    DEFAULT = "DEFAULT"
     SKIP = "SKIP"
     QUEUE_ONE = "QUEUE_ONE"
     QUEUE_ALL = "QUEUE_ALL"
@@ -78,16 +87,23 @@ class OverlapPolicy(enum.StrEnum):
 
 
 class MisfirePolicy(enum.StrEnum):
-    """What happens to occurrences that are noticed later than the job's misfire grace."""
+    """What happens to occurrences that are noticed later than the job's `misfire_grace`.
 
-    DEFAULT = "DEFAULT"  # as the cluster is configured; shipped: LATEST
+    Attributes:
+        DEFAULT: Use the cluster's `scheduler.misfire`, which defaults to LATEST.
+        LATEST: Create one late run that covers them all.
+        ALL: Create a run for each of the newest `catchup_limit`, and record older ones as missed.
+        SKIP: Record them as missed.
+    """
+
+    DEFAULT = "DEFAULT"
     LATEST = "LATEST"
     ALL = "ALL"
     SKIP = "SKIP"
 
 
 class AfterCondition(enum.StrEnum):
-    """After which ends of a run its dependants run; ANY: cancelled ones too."""
+    """Which outcomes of an upstream run start the dependent job. ANY includes cancellation."""
 
     SUCCESS = "SUCCESS"
     FAILURE = "FAILURE"
@@ -95,7 +111,19 @@ class AfterCondition(enum.StrEnum):
 
 
 class RunState(enum.StrEnum):
-    UNKNOWN = "UNKNOWN"  # a state newer than this library
+    """The state of a run.
+
+    Attributes:
+        UNKNOWN: A state that is newer than this library.
+        PENDING: Waiting for a worker, or for an earlier run of its job to end.
+        LEASED: A worker holds a lease on it.
+        RETRY_WAIT: An attempt failed or its lease expired. Waiting until `next_attempt_time`.
+        SUCCEEDED: An attempt succeeded.
+        FAILED: It used all its attempts or had a non-retryable error.
+        CANCELLED: It was cancelled, or missed its start deadline.
+    """
+
+    UNKNOWN = "UNKNOWN"
     PENDING = "PENDING"
     LEASED = "LEASED"
     RETRY_WAIT = "RETRY_WAIT"
@@ -113,6 +141,18 @@ _FINAL = frozenset({RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED})
 
 
 class RunCause(enum.StrEnum):
+    """Why a run was created.
+
+    Attributes:
+        UNKNOWN: A cause that is newer than this library.
+        SCHEDULE: Its occurrence came due.
+        TRIGGER: A caller triggered it.
+        MISFIRE: Its occurrence was noticed later than the job's `misfire_grace`.
+        AFTER: A run of an upstream job ended.
+        BACKFILL: A backfill created it.
+        EVENT: An event matched its subscription.
+    """
+
     UNKNOWN = "UNKNOWN"
     SCHEDULE = "SCHEDULE"
     TRIGGER = "TRIGGER"
@@ -123,17 +163,28 @@ class RunCause(enum.StrEnum):
 
 
 class EventKind(enum.StrEnum):
-    """What a subscription can be told of."""
+    """The events that a subscription can receive.
 
-    UNKNOWN = "UNKNOWN"  # a kind newer than this library
-    ATTEMPT_FAILED = "ATTEMPT_FAILED"  # and another attempt follows
-    DEAD_LETTER = "DEAD_LETTER"  # a run ended as FAILED
-    RECOVERED = "RECOVERED"  # the first run that succeeded after that
-    ALERT_RAISED = "ALERT_RAISED"  # no run has succeeded within `must_succeed_within`
-    ALERT_CLEARED = "ALERT_CLEARED"  # by a run that succeeded
+    Attributes:
+        UNKNOWN: A kind that is newer than this library.
+        ATTEMPT_FAILED: An attempt failed or its lease expired, and another attempt follows.
+        DEAD_LETTER: A run ended as FAILED.
+        RECOVERED: A run succeeded for the first time since the job's last dead letter.
+        ALERT_RAISED: No run has succeeded within `must_succeed_within`.
+        ALERT_CLEARED: A run succeeded and cleared that alert.
+    """
+
+    UNKNOWN = "UNKNOWN"
+    ATTEMPT_FAILED = "ATTEMPT_FAILED"
+    DEAD_LETTER = "DEAD_LETTER"
+    RECOVERED = "RECOVERED"
+    ALERT_RAISED = "ALERT_RAISED"
+    ALERT_CLEARED = "ALERT_CLEARED"
 
 
 class AttemptOutcome(enum.StrEnum):
+    """How an attempt ended. RELEASED means that it never started, so it does not count."""
+
     UNFINISHED = "UNFINISHED"
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"
@@ -143,6 +194,16 @@ class AttemptOutcome(enum.StrEnum):
 
 
 class OccurrenceOutcome(enum.StrEnum):
+    """The outcome of a nominal time in a job's ledger.
+
+    Attributes:
+        UNKNOWN: There is no outcome, or it is newer than this library.
+        RUN: It has its own run.
+        COALESCED: Another occurrence's run covers it.
+        SKIPPED: It did not run because of a policy.
+        MISSED: It was noticed late, and did not run under the misfire policy.
+    """
+
     UNKNOWN = "UNKNOWN"
     RUN = "RUN"
     COALESCED = "COALESCED"
@@ -151,6 +212,19 @@ class OccurrenceOutcome(enum.StrEnum):
 
 
 class AuditFaultKind(enum.StrEnum):
+    """A kind of difference between a schedule and the ledger.
+
+    Attributes:
+        UNKNOWN: A kind that is newer than this library.
+        HOLE: Nominal times without an outcome.
+        EXTRA: An outcome for a time that is not in the schedule.
+        REPEATED: More than one outcome for a nominal time.
+        VERSION: Decided under the wrong version of the job.
+        COUNT: A range whose count differs from its number of nominal times.
+        EXCLUSION: The ledger and the calendars disagree about whether a time is excluded.
+        MATCHER: The cron matcher and croniter disagree about a local time.
+    """
+
     UNKNOWN = "UNKNOWN"
     HOLE = "HOLE"
     EXTRA = "EXTRA"
@@ -162,6 +236,8 @@ class AuditFaultKind(enum.StrEnum):
 
 
 class NodeRole(enum.StrEnum):
+    """A node's Raft role."""
+
     UNKNOWN = "UNKNOWN"
     FOLLOWER = "FOLLOWER"
     CANDIDATE = "CANDIDATE"
@@ -169,7 +245,7 @@ class NodeRole(enum.StrEnum):
 
 
 class QueueKind(enum.StrEnum):
-    """What a name stands for; a namespace's limits count the runs of all its jobs."""
+    """Whether a name is a queue or a namespace. A namespace's limits cover all its jobs' runs."""
 
     QUEUE = "QUEUE"
     NAMESPACE = "NAMESPACE"
@@ -177,14 +253,14 @@ class QueueKind(enum.StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class RetryPolicy:
-    """When a failed attempt is tried again; None and 0 mean the cluster's default.
+    """Retries with exponential backoff. None and 0 select the cluster's default.
 
     Attributes:
-        max_attempts: with the first; default 3.
-        initial_backoff: wait before the second attempt; default 10 s.
-        backoff_multiplier: each wait is this many times the one before; default 2.
-        max_backoff: longest wait; default 1 h.
-        non_retryable_errors: kinds of error after which there is no further attempt.
+        max_attempts: Attempts per run, including the first, 1 to 1,000. Normally 3.
+        initial_backoff: The delay before the second attempt. Normally 10 seconds.
+        backoff_multiplier: The factor by which each delay grows, 1 to 100. Normally 2.
+        max_backoff: The longest delay. Normally 1 hour.
+        non_retryable_errors: Values of `AttemptError.kind` that fail the run without a retry.
     """
 
     max_attempts: int = 0
@@ -196,7 +272,12 @@ class RetryPolicy:
 
 @dataclass(frozen=True)
 class After:
-    """Makes a job run after each run of another one that ended so."""
+    """A dependency: the job runs after each run of the upstream job that meets the condition.
+
+    Attributes:
+        job: The upstream job's name.
+        condition: Which outcomes start the dependent job.
+    """
 
     job: str
     condition: AfterCondition = AfterCondition.SUCCESS
@@ -207,11 +288,11 @@ class After:
 
 @dataclass(frozen=True)
 class Notify:
-    """Makes a job a subscription: each such event of the jobs it watches makes a run of it.
+    """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: none: all but ATTEMPT_FAILED.
-        jobs: of its own namespace; none: all of them.
+        events: The kinds of event. If empty, all except ATTEMPT_FAILED.
+        jobs: Jobs in the subscription's namespace. If empty, all of them.
     """
 
     events: Sequence[EventKind | str] = ()
@@ -224,14 +305,20 @@ class Notify:
 
 @dataclass(frozen=True, kw_only=True)
 class Event:
-    """What happened to a job, as a run of a subscription tells it.
+    """The event that a subscription's run delivers.
 
     Attributes:
-        job, job_uid: to which job.
-        run: about which run; empty for an alert that was raised.
-        log_index, time: the entry that caused it, and its cluster time.
-        attempt, max_attempts, fencing_token: of that run's last attempt by then; else 0.
-        error_kind, error_message: of the attempt that failed; the message's first 1,024 characters.
+        kind: What happened.
+        job: The affected job.
+        job_uid: The job's `uid`, which distinguishes it from a deleted job of the same name.
+        run: The affected run. Empty for ALERT_RAISED.
+        log_index: The log index of the entry that caused the event.
+        time: The cluster time of that entry.
+        attempt: The number of attempts that the run had used.
+        max_attempts: The run's attempt limit.
+        fencing_token: The fencing token of its last attempt, or 0.
+        error_kind: The kind of error, if the attempt failed.
+        error_message: The first 1,024 characters of the error message.
     """
 
     kind: EventKind
@@ -258,39 +345,80 @@ class JobAlert:
 
 @dataclass(frozen=True, kw_only=True)
 class Job:
-    """What to run and when. None, 0 and DEFAULT mean the cluster's default.
+    """A stored definition of what to run and when. None, 0, empty and DEFAULT select defaults.
 
     Attributes:
-        name: `namespace/job`; the namespace `default` may be left out.
-        handler: name of the code that a worker runs.
-        schedules: none: the job runs only when triggered.
-        after: jobs after whose runs this one runs: names, or `After("job", "failure")`.
-        payload: bytes, given to the handler; `Job.json(...)` makes one of keyword arguments.
-        max_runs: the job is finished when this many occurrences ran or were covered; 0: no end.
-        must_succeed_within: an alert is raised if no run succeeds for so long; None: never.
-        last_success_time: out, for jobs with `must_succeed_within`.
-        alert: out; the job has not succeeded in time, or the leader cannot plan it.
-        start_deadline: a run that nobody was given so long after it was due is never started, and
-            its occurrence recorded as skipped; None: late rather than never.
-        max_concurrent_runs: runs that workers may hold at once; 0: any number. Beside it
-            `overlap_policy` holds, which by default lets one run at a time.
-        concurrency_key: runs of all jobs of the namespace that name the same key are counted
-            together.
-        max_concurrent_per_key: runs with the key that may be held at once; 0: one.
-        exclusions: calendars of the job's namespace; at times that they exclude it does not run.
-        on_excluded: whether such an occurrence is skipped, or due at the next allowed instant.
-        exclusion_note: out; why its calendars, or a change of them, keep it from firing.
-        notify: makes it a subscription, a job that runs when something happens to others.
-        dropped_event_count, last_dropped_event_time: out; events that a subscription was not told
-            of, as too many of its runs had not ended.
-        dead_letter_count: out; runs that are kept as FAILED.
-        description: what the job is for; at most 1,024 characters.
-        last_run, last_run_state, last_run_time: out; the retained run that finished last.
-        payload_hidden: out; `payload` is empty because the caller is only a viewer.
-        waits_for: out, from `get_job` alone: why the oldest waiting run waits.
-        uid, etag, paused, pause_note, next_fire_time, create_time, update_time, mark_time,
-            active_run_count, finished, occurrence_run_count: out. An etag that is not 0 makes
-            `apply_job` refuse a job that changed since.
+        name: `namespace/job`, or `job` in the namespace `default`. Each part matches
+            `[a-z0-9][a-z0-9._-]{0,62}`.
+        handler: The name of the code that a worker runs.
+        schedules: At most 16. A job without schedules runs only on demand.
+        after: Upstream jobs, at most 16. Give `After` values, or names to run after each success.
+        queue: The queue that routes its runs to workers. Empty means `default`.
+        payload: The handler's input, normally at most 256 KiB. See `Job.json`.
+        content_type: The media type of `payload`. Empty means `application/json`.
+        retry_policy: How failed attempts are retried.
+        attempt_timeout: The maximum duration of one attempt, 1 second to 31 days. None means 24
+            hours.
+        lease_duration: How long a lease lasts without a heartbeat, 1 second to 1 hour. Normally 30
+            seconds.
+        priority: 0 (lowest) to 9 (highest). None means 5.
+        overlap_policy: What happens to an occurrence while an earlier run is unfinished.
+        misfire_policy: What happens to occurrences that are noticed later than `misfire_grace`.
+        misfire_grace: How late an occurrence can be noticed and still count as on time, up to 31
+            days. Normally 60 seconds.
+        catchup_limit: The most occurrences that the misfire policy ALL runs, up to 1,000. 0 means
+            100.
+        labels: Labels for filtering. At most 32, with keys and values of up to 63 characters.
+        jitter: Delays each run by a fixed offset within this window, derived from the job's name.
+            At most 24 hours.
+        must_succeed_within: Raises an alert if no run succeeds for this long, even during a pause.
+        last_success_time: Output only. Tracked only for jobs with `must_succeed_within`.
+        alert: Output only. Set if the job has not succeeded in time or cannot be planned.
+        max_runs: The job finishes once this many occurrences have run or been covered by a run. 0
+            means no limit.
+        start_deadline: A run that is not leased this long after its due time is cancelled, and its
+            occurrence is recorded as skipped. None means that it runs however late.
+        max_concurrent_runs: The most runs that can be leased at once. 0 means no limit.
+            `overlap_policy` also applies, and by default allows only one.
+        concurrency_key: Jobs in a namespace that have the same key share the limit
+            `max_concurrent_per_key`.
+        max_concurrent_per_key: The most runs with this key that can be leased at once. 0 means 1.
+        exclusions: Calendars in the job's namespace that exclude times from its schedules. At most
+            8.
+        on_excluded: Whether an excluded occurrence is skipped or moved to the next allowed instant.
+        exclusion_note: Output only. Why its calendars, or a change to them, stop it from firing.
+        notify: Makes the job a subscription, which runs on events from other jobs.
+        dropped_event_count: Output only. Events dropped because the subscription had 1,000
+            unfinished runs.
+        last_dropped_event_time: Output only. When an event was last dropped.
+        dead_letter_count: Output only. The number of retained runs that ended as FAILED.
+        waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
+        uid: Output only. The log index of the job's creation.
+        etag: The log index of its last change. If not 0, `apply_job` fails when the job has
+            changed.
+        paused, pause_note: Output only. Set by `pause_job`.
+        next_fire_time: Output only. The next nominal time. None if there is none or the job is
+            paused.
+        create_time, update_time: Output only.
+        mark_time: Output only. Every nominal time up to this one has been decided.
+        active_run_count: Output only. The number of unfinished runs.
+        finished: Output only. Its schedules have all ended, or it has reached `max_runs`.
+        occurrence_run_count: Output only. The number of occurrences that ran or were covered.
+        description: What the job is for. At most 1,024 characters.
+        last_run, last_run_state, last_run_time: Output only. Describes the retained run that
+            finished last.
+        payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
+
+    Example:
+        >>> job = Job(
+        ...     name="billing/report",
+        ...     handler="report",
+        ...     schedules=[Cron("0 7 * * *", "Europe/Berlin")],
+        ...     payload=Job.json(region="eu"),
+        ...     retry_policy=RetryPolicy(max_attempts=5),
+        ... )
+        >>> client.apply_job(job).job.queue
+        'default'
     """
 
     name: str
@@ -353,16 +481,28 @@ class Job:
 
     @staticmethod
     def json(**arguments: Any) -> bytes:
-        """A payload from which a handler gets these keyword arguments."""
+        """Encodes a handler's keyword arguments as a payload.
+
+        Raises:
+            TypeError: A value cannot be encoded as JSON.
+            ValueError: A number is NaN or infinite.
+
+        Example:
+            >>> Job.json(region="eu")
+            b'{"region": "eu"}'
+        """
         return json.dumps(arguments, ensure_ascii=False, allow_nan=False).encode()
 
 
 @dataclass(frozen=True, kw_only=True)
 class Applied:
-    """What applying a job did: `changed` is False when the stored definition was the same.
+    """The result of `Client.apply_job` or `Client.update_job`.
 
     Attributes:
-        differences: set by `update_job`; the old and new value of each attribute that changed.
+        job: The stored job.
+        created: The job did not exist before.
+        changed: False if the stored definition was identical.
+        differences: The old and new value of each field that changed. Only `update_job` sets it.
     """
 
     job: Job
@@ -373,6 +513,13 @@ class Applied:
 
 @dataclass(frozen=True, kw_only=True)
 class AttemptError:
+    """Why an attempt failed.
+
+    Attributes:
+        kind: The kind of error, such as an exception's class name or `exit-code-1`.
+        message: A description. If it exceeds 4 KiB, only its start and end are kept.
+    """
+
     kind: str
     message: str
 
@@ -385,10 +532,12 @@ class ProcessExit:
     """How the process of an attempt ended.
 
     Attributes:
-        exit_code: -1 if `signal` ended the process.
-        cpu_duration: user and system time, including descendants that have ended.
-        peak_memory_bytes: resident memory of the largest process.
-        left_running, killed: descendants that remained or were stopped, as `PID name`.
+        exit_code: 0 to 255, or -1 if a signal ended the process.
+        signal: The signal that ended it, or 0.
+        cpu_duration: User and system time, including descendants that have ended.
+        peak_memory_bytes: The peak resident memory of the largest process.
+        left_running: Descendants that were still running at the end, as `PID name`.
+        killed: Descendants that the worker stopped, in the same form.
     """
 
     exit_code: int
@@ -401,7 +550,14 @@ class ProcessExit:
 
 @dataclass(frozen=True, kw_only=True)
 class AttemptDetails:
-    """What a worker observed of an attempt. A successful command has this in its result instead."""
+    """What a worker observed of an attempt. A successful command has this in its result instead.
+
+    Attributes:
+        output: About 16 KiB of the standard output and error of an unsuccessful attempt.
+        output_truncated_bytes: The number of bytes cut from the middle of `output`.
+        traceback: The traceback of the exception that the handler raised.
+        process: None if the attempt had no process of its own.
+    """
 
     output: str = ""
     output_truncated_bytes: int = 0
@@ -411,7 +567,19 @@ class AttemptDetails:
 
 @dataclass(frozen=True, kw_only=True)
 class Attempt:
-    """One try of a run, by one worker, under one lease and one fencing token."""
+    """One try of a run, by one worker, under one lease.
+
+    Attributes:
+        number: Counts from 1. A number is reused after a release.
+        worker_id: The worker that held the lease.
+        fencing_token: The log index of the entry that granted the lease.
+        start_time: When the lease was granted.
+        end_time: When the attempt ended. None until then.
+        outcome: How the attempt ended.
+        error: The error of a failed attempt.
+        output_dropped: Its output was dropped to stay within `limits.total_outputs`.
+        details: Its output, traceback and process exit, if the worker reported any.
+    """
 
     number: int
     worker_id: str
@@ -420,26 +588,48 @@ class Attempt:
     end_time: datetime | None
     outcome: AttemptOutcome
     error: AttemptError | None
-    output_dropped: bool = False  # evicted by `limits.total_outputs`
+    output_dropped: bool = False
     details: AttemptDetails | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Run:
-    """The execution of an occurrence, or of a manual trigger (`nominal_time` is then None).
+    """One execution of a job, made of one or more attempts.
 
     Attributes:
-        covers_from_time, covers_to_time, covers_count: the nominal times that it stands for; the
-            count is exact up to 1,000 and a floor beyond.
-        state_reason: why it failed, was cancelled, or still waits.
-        revision: log index of the last entry that changed it.
-        refused_report_count: reports about it that came after their lease was over.
-        upstream: the run that it comes after, or empty.
-        event: what it tells of, as a run of a subscription.
-        checkpoint_size: bytes that an attempt left for the next one.
-        hand_retry_count: times it was made to wait again by `retry_runs`.
-        start_deadline_time: not started by then, it ends as CANCELLED; None: it was started, or
-            may start at any time.
+        name: `namespace/job/run`.
+        idempotency_key: The same for all attempts, and never reused.
+        state: The state when the run was read.
+        state_reason: Why it failed, was cancelled or is still waiting.
+        cause: Why it was created.
+        nominal_time: The instant that the schedule names. None for a triggered run.
+        due_time: The nominal time plus jitter, or the time of the trigger.
+        attempts: Oldest first. Only the newest 20 finished attempts are kept.
+        progress: The handler's last reported progress, 0 to 1.
+        result: What the handler returned. See `result_json`.
+        covers_from_time: The first nominal time that it covers.
+        covers_to_time: The last nominal time that it covers.
+        covers_count: The number of nominal times that it covers. Exact up to 1,000, and a lower
+            bound above that.
+        next_attempt_time: In RETRY_WAIT, the earliest time of the next attempt.
+        cancel_requested: It will end as CANCELLED unless its attempt succeeds.
+        job_version: The etag of the job definition that it executes.
+        handler: The name of the code that a worker runs.
+        queue: The run's queue.
+        create_time: When it was created.
+        end_time: When it reached a final state. None until then.
+        revision: The log index of the last entry that changed it.
+        attempt_count: The number of attempts used so far.
+        max_attempts: Its attempt limit.
+        refused_report_count: The number of worker reports that arrived after their lease had ended.
+        upstream: The run that started it through `Job.after`, or empty.
+        event: The event that it delivers, if its job is a subscription.
+        checkpoint_size: The size in bytes of the checkpoint saved for the next attempt.
+        hand_retry_count: The number of times that `retry_runs` has restarted it.
+        start_deadline_time: It is cancelled if it has not started by this time. None once it has
+            started, or if there is no deadline.
+        output_dropped: Its result or last error message was dropped to stay within
+            `limits.total_outputs`.
     """
 
     name: str
@@ -471,28 +661,33 @@ class Run:
     checkpoint_size: int = 0
     hand_retry_count: int = 0
     start_deadline_time: datetime | None = None
-    output_dropped: bool = False  # `limits.total_outputs` evicted the result or last error message
+    output_dropped: bool = False
 
     @property
     def job(self) -> str:
-        """Name of the job, `namespace/job`."""
+        """The job's name, `namespace/job`."""
         return self.name.rpartition("/")[0]
 
     @property
     def result_json(self) -> Any:
-        """What the handler returned; None while there is nothing. ValueError: it is not JSON."""
+        """The result decoded from JSON, or None if there is no result.
+
+        Raises:
+            ValueError: The result is not JSON.
+        """
         return json.loads(self.result) if self.result else None
 
 
 @dataclass(frozen=True, kw_only=True)
 class RunChanges:
-    """Runs that changed, each as it is now.
+    """One batch of changes from `Client.watch_runs`.
 
     Attributes:
-        revision: a watch that starts from here misses nothing.
-        caught_up: everything that existed when the watch began has been sent by now.
-        leaderless: the node that is watched knows no leader, so nothing can change. Said once, and
-            taken back by the next news of any kind.
+        revision: Pass this as `from_revision` to resume the watch without missing a change.
+        runs: The current state of each changed run.
+        caught_up: Every run that existed when the watch started has been sent.
+        leaderless: The watched node knows of no leader, so no run can change. This is reported
+            once, and holds until the next batch.
     """
 
     revision: int
@@ -503,7 +698,13 @@ class RunChanges:
 
 @dataclass(frozen=True, kw_only=True)
 class ItemResult:
-    """What became of one item of a call for many: `reason` is empty when it was done."""
+    """The result for one item of a batch.
+
+    Attributes:
+        name: The item's name.
+        reason: Why it was rejected, as in `ApiError`. Empty on success.
+        message: A description of the error.
+    """
 
     name: str
     reason: str
@@ -511,16 +712,17 @@ class ItemResult:
 
     @property
     def ok(self) -> bool:
+        """Whether the item succeeded."""
         return not self.reason
 
 
 @dataclass(frozen=True, kw_only=True)
 class JobResult(ItemResult):
-    """What became of one job of `apply_jobs`.
+    """The result for one job of `Client.apply_jobs`.
 
     Attributes:
-        created: there was none before.
-        changed: the definition differs from the one before.
+        created: The job did not exist before.
+        changed: The definition changed.
     """
 
     created: bool
@@ -529,7 +731,12 @@ class JobResult(ItemResult):
 
 @dataclass(frozen=True)
 class Trigger:
-    """One run to make by hand; `payload` is given to the handler in place of the job's."""
+    """One run for `Client.trigger_many` to create.
+
+    Attributes:
+        job: The job's name.
+        payload: Replaces the job's payload for this run.
+    """
 
     job: str
     payload: bytes | None = None
@@ -537,16 +744,20 @@ class Trigger:
 
 @dataclass(frozen=True)
 class Backfill:
-    """Occurrences of a job that are run after all.
+    """The progress of a backfill, which creates runs for past occurrences.
 
     Attributes:
-        id: log index of the entry that began it; 0: it was only counted, or there was none to run.
-        from_time, to_time: nominal times, both inclusive.
-        max_concurrent_runs: of it that are not over, at a time.
-        total_count, done_count: occurrences, and those whose runs have been made.
-        unfinished_count: runs of backfills of the job that are not over.
-        end_time: None while runs are still to be made.
-        cancelled: it was ended before its end.
+        id: The log index of the entry that started it. 0 if it was only counted, or had nothing to
+            run.
+        job: The job's name.
+        from_time, to_time: The range of nominal times, inclusive.
+        max_concurrent_runs: The most unfinished runs that it keeps at once.
+        total_count: The number of occurrences to run.
+        done_count: The number of occurrences whose runs have been created.
+        unfinished_count: The number of unfinished runs from any backfill of this job.
+        begin_time: When it started.
+        end_time: When it stopped creating runs. None until then.
+        cancelled: It was cancelled before it completed.
     """
 
     id: int
@@ -564,13 +775,13 @@ class Backfill:
 
 @dataclass(frozen=True, kw_only=True)
 class WideChange:
-    """What became of a change of all runs that match a filter.
+    """The result of `Client.cancel_matching` or `Client.retry_matching`.
 
     Attributes:
-        matched_count: runs that matched.
-        changed_count: of these, runs that were changed; 0 where they were only counted.
-        matched_jobs: where they were only counted: how many of each job, most first; 100 jobs at
-            most.
+        matched_count: The number of runs that matched.
+        changed_count: How many of those were changed. 0 with `validate_only`.
+        matched_jobs: With `validate_only`, the count for each of the 100 jobs with the most
+            matches, most first.
     """
 
     matched_count: int
@@ -580,9 +791,12 @@ class WideChange:
 
 @dataclass(frozen=True)
 class RateLimit:
-    """So many runs per interval are given out, and up to `burst` at once after a silence.
+    """Limits how fast runs are dispatched.
 
-    None and 0 mean the default: one second, and one run.
+    Attributes:
+        runs: The average number of runs per interval.
+        interval: None means 1 second.
+        burst: The most runs dispatched at once after an idle period. 0 means 1.
     """
 
     runs: int
@@ -592,16 +806,19 @@ class RateLimit:
 
 @dataclass(frozen=True, kw_only=True)
 class Queue:
-    """A queue, or a namespace: its limits, and where it stands.
+    """The limits and load of a queue or namespace.
 
     Attributes:
-        max_concurrent_runs: runs that workers may hold at once; 0: any number.
-        rate_limit: None: as fast as workers take them.
-        etag: out; 0 where nothing is stored. One that is not 0 makes `set_queue` refuse limits that
-            changed since.
-        paused, pause_note: out; `pause_queue` and `resume_queue` set them.
-        held_run_count, waiting_run_count: out.
-        worker_count: out; workers with a session that serve the queue, 0 for namespaces.
+        name: The name of the queue or namespace.
+        kind: Which of the two it is.
+        max_concurrent_runs: The most runs that can be leased at once. 0 means no limit.
+        rate_limit: How fast runs are dispatched. None means no limit.
+        etag: The log index of its last change, or 0 if nothing is stored. If not 0, `set_queue`
+            fails when the queue has changed.
+        paused, pause_note: Output only. Set by `pause_queue`.
+        held_run_count: Output only. The number of leased runs.
+        waiting_run_count: Output only. The number of runs that are waiting, for any reason.
+        worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
     """
 
     name: str
@@ -621,12 +838,15 @@ class Queue:
 
 @dataclass(frozen=True, kw_only=True)
 class Fire:
-    """A nominal time: the instant, how it reads in its zone, and what a clock change does to it.
+    """One nominal time in a `Preview`.
 
     Attributes:
-        exclusion_note: which calendars exclude it and what becomes of it, or empty.
-        skipped: it is excluded and will not run.
-        moved_to_time: when it is due if it is moved.
+        time: The instant.
+        local_time: The time in the schedule's zone, such as `2027-03-14 03:00 EDT`.
+        dst_note: How a clock change affects it, or empty.
+        exclusion_note: Which calendars exclude it and with what effect, or empty.
+        skipped: It is excluded and will not run.
+        moved_to_time: The new due time, if a calendar moves it.
     """
 
     time: datetime
@@ -639,6 +859,14 @@ class Fire:
 
 @dataclass(frozen=True, kw_only=True)
 class Preview:
+    """The result of `Client.preview`.
+
+    Attributes:
+        fires: The next nominal times, earliest first.
+        descriptions: A description of each schedule in words.
+        warnings: Behaviour of the schedules that may be unintended.
+    """
+
     fires: Sequence[Fire]
     descriptions: Sequence[str]
     warnings: Sequence[str]
@@ -646,14 +874,17 @@ class Preview:
 
 @dataclass(frozen=True, kw_only=True)
 class OccurrenceRange:
-    """Neighbouring nominal times of one job that were decided alike, both ends included.
+    """Consecutive nominal times of one job that have the same outcome.
 
     Attributes:
-        count: how many nominal times; exact up to 1,000, a floor beyond.
-        run: the covering run, for COALESCED.
-        reason: the policy that decided, for SKIPPED and MISSED.
-        job_version: etag of the definition that named these times.
-        log_index: entry that decided the last of them.
+        from_time: The first nominal time.
+        to_time: The last nominal time.
+        count: The number of nominal times. Exact up to 1,000, and a lower bound above that.
+        outcome: The outcome of each of them.
+        run: The covering run, for COALESCED.
+        reason: The policy that applied, for SKIPPED and MISSED.
+        job_version: The etag of the job definition that scheduled these times.
+        log_index: The log index of the entry that decided the last of them.
     """
 
     from_time: datetime
@@ -668,7 +899,7 @@ class OccurrenceRange:
 
 @dataclass(frozen=True, kw_only=True)
 class AuditFault:
-    """One difference between a job's schedule and its ledger; `count`: nominal times concerned."""
+    """A difference between a job's schedule and its ledger, which affects `count` nominal times."""
 
     kind: AuditFaultKind
     from_time: datetime
@@ -679,12 +910,16 @@ class AuditFault:
 
 @dataclass(frozen=True, kw_only=True)
 class JobAudit:
-    """What an audit compared: the nominal times after `from_time`, up to `through_time`.
+    """The result of auditing one job.
 
     Attributes:
-        occurrence_count: nominal times that the schedule names there.
-        fault_count: differences found; the first of many are in `faults`.
-        not_cross_checked: cron expressions that were not fully compared with croniter, and why.
+        name: The job's name.
+        from_time: The start of the audited period, exclusive.
+        through_time: The end of the audited period, inclusive.
+        occurrence_count: The number of nominal times that the schedule has in this period.
+        fault_count: The number of differences found.
+        faults: The differences, oldest first. A long list is truncated.
+        not_cross_checked: Cron expressions that were not fully compared with croniter, and why.
     """
 
     name: str
@@ -698,7 +933,7 @@ class JobAudit:
 
 @dataclass(frozen=True, kw_only=True)
 class ExplanationStep:
-    """One link of a causal chain; `log_index` is 0 for what is no event of the log."""
+    """One step of an `Explanation`. `log_index` is 0 if the step is not a log entry."""
 
     kind: str
     text: str
@@ -709,12 +944,14 @@ class ExplanationStep:
 
 @dataclass(frozen=True, kw_only=True)
 class Explanation:
-    """Why something ran at an instant, or did not; the steps are in the order of the log.
+    """Why a job did or did not run at one instant.
 
     Attributes:
-        is_nominal: whether the instant is a nominal time of the version that governed it.
-        outcome: what the ledger says; UNKNOWN while there is nothing.
-        run: the run that executes or covers it, or empty.
+        time: The instant.
+        is_nominal: It is a nominal time of the job version that applied then.
+        outcome: The outcome in the ledger. UNKNOWN if there is none.
+        run: The run that executes or covers it, or empty.
+        steps: The events that led to the outcome, in log order.
     """
 
     time: datetime
@@ -726,11 +963,14 @@ class Explanation:
 
 @dataclass(frozen=True, kw_only=True)
 class Fence:
-    """The highest fencing token that was shown for a resource; 0 if there is none.
+    """The highest fencing token used for a resource.
 
     Attributes:
-        run: that showed it.
-        end_time: when it is forgotten, unless it is advanced or confirmed before.
+        resource: The resource's name.
+        highest_token: 0 if the fence was never advanced or has expired.
+        run: The run that holds that token.
+        update_time: When the fence was last advanced or confirmed.
+        end_time: When the fence expires, unless it is advanced or confirmed first.
     """
 
     resource: str
@@ -742,10 +982,20 @@ class Fence:
 
 @dataclass(frozen=True, kw_only=True)
 class WorkerInfo:
-    """A worker that has a session with the leader; `busy` is how many leases it holds.
+    """A worker process, as the leader sees it.
 
     Attributes:
-        lost: it has no session, only leases; of it no more is known.
+        worker_id: The worker's name, which several processes can share.
+        instance_id: Identifies this process.
+        queues: The queues that it takes runs from.
+        handlers: The handlers that it offers.
+        slots: The most attempts that it runs at once.
+        busy: The number of leases that it holds.
+        last_heartbeat_time: When the leader last heard from it.
+        draining: It takes no more runs.
+        sdk: The name and version of its library.
+        labels: The labels that it was started with.
+        lost: It is disconnected but still holds leases. Its other details are unknown.
     """
 
     worker_id: str
@@ -763,7 +1013,22 @@ class WorkerInfo:
 
 @dataclass(frozen=True, kw_only=True)
 class Member:
-    """A node, as the answering node sees it; `match_index` is known to the leader alone, else 0."""
+    """A member of the cluster, as the responding node sees it.
+
+    Attributes:
+        id: The node ID.
+        raft_address: The `host:port` for other nodes.
+        api_address: The `host:port` for clients and workers.
+        role: Its Raft role.
+        reachable: The responding node is connected to it.
+        match_index: The highest log index known to be stored on it. 0 unless the leader responded.
+        clock_skew: Its wall clock minus cluster time. None if it was not measured.
+        tzdata_version: Its time zone database release. Empty if unknown.
+        unfit_reasons: The reasons that it reports for being unfit to lead.
+        replication_fault: Why it is not storing the log. Empty if no fault is known.
+        learner: It receives the log, but is not counted in the quorum.
+        join_progress: What a learner or rejoining node is waiting for.
+    """
 
     id: str
     raft_address: str
@@ -771,22 +1036,24 @@ class Member:
     role: NodeRole
     reachable: bool
     match_index: int
-    clock_skew: timedelta | None = None  # its wall clock less cluster time; None: not measured
+    clock_skew: timedelta | None = None
     tzdata_version: str = ""
-    unfit_reasons: Sequence[str] = ()  # why it should not lead
-    replication_fault: str = ""  # why it is not storing the log; empty if no fault is known
-    learner: bool = False  # it receives the log, but is not counted in the quorum
-    join_progress: str = ""  # what a learner or a rejoining node is waiting for
+    unfit_reasons: Sequence[str] = ()
+    replication_fault: str = ""
+    learner: bool = False
+    join_progress: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Restored:
-    """What is known of a cluster's restore from a backup.
+    """Details of a restore from a backup.
 
     Attributes:
-        index: log index of the entry that ended every lease.
-        in_flight_count: leases that were alive in the backup: their runs may have gone on since.
-        in_flight_runs: names of those runs; the first thousand.
+        restore_time: The cluster time of the restore.
+        index: The log index of the entry that ended every lease.
+        in_flight_count: The number of leases that were live in the backup. Their runs may have
+            continued after it was taken.
+        in_flight_runs: The names of those runs, at most 1,000.
     """
 
     restore_time: datetime | None
@@ -797,12 +1064,14 @@ class Restored:
 
 @dataclass(frozen=True, kw_only=True)
 class Backup:
-    """A backup of the cluster in a file.
+    """A backup file that `Client.backup` wrote.
 
     Attributes:
-        node_id: the node that it came from.
-        index: log index of the last entry in it.
-        sha256: hex digest of the file.
+        path: The file.
+        node_id: The node that it came from.
+        index: The log index of the last entry in it.
+        size_bytes: The size of the file.
+        sha256: The SHA-256 of the file, in hexadecimal.
     """
 
     path: Path
@@ -814,12 +1083,35 @@ class Backup:
 
 @dataclass(frozen=True, kw_only=True)
 class ClusterStatus:
-    """The cluster as one node sees it; `leader_id` is empty while it knows of no leader.
+    """The cluster as one node sees it.
 
     Attributes:
-        alert_count: jobs that have not succeeded in time or cannot be planned.
-        dead_letter_count: runs that are kept as FAILED.
-        clock_source: where cluster time comes from: continued, majority, trusted or none.
+        cluster_id: The cluster ID in the cluster file.
+        node_id: The responding node.
+        leader_id: The leader. Empty if none is known.
+        term: The node's current Raft term.
+        commit_index: The highest log index that the node knows to be committed.
+        applied_index: The highest log index that the node has applied.
+        has_quorum: The node is connected to a majority, including itself.
+        members: The members, sorted by ID.
+        uptime: The time since the node started.
+        cluster_time: The current cluster time on the node.
+        job_count: The number of stored jobs.
+        active_run_count: The number of unfinished runs.
+        worker_count: The number of worker sessions. 0 unless the node is the leader.
+        version: The node's Tocsin version.
+        process_id: The node's operating system process ID.
+        incarnation: An ID that changes when the cluster is restored or recreated.
+        restored: Set if the cluster was restored from a backup.
+        membership_index: The log index of the last membership change.
+        rejoining: The node lost its data, and cannot vote until it has caught up.
+        alert_count: The number of jobs that have an alert.
+        dead_letter_count: The number of retained runs that ended as FAILED.
+        clock_source: The source of cluster time: `continued`, `majority`, `trusted` or `none`.
+        trusted_node: The node whose wall clock is trusted, if any.
+        tzdata_version: The time zone database release that the cluster uses.
+        alarms: Conditions that need an operator.
+        warnings: Advice that does not indicate degraded service.
     """
 
     cluster_id: str
@@ -839,8 +1131,8 @@ class ClusterStatus:
     process_id: int
     incarnation: str = ""
     restored: Restored | None = None
-    membership_index: int = 0  # log index of the last membership change
-    rejoining: bool = False  # the answering node lost its disk, and has no vote yet
+    membership_index: int = 0
+    rejoining: bool = False
     alert_count: int = 0
     dead_letter_count: int = 0
     clock_source: str = ""
@@ -852,7 +1144,7 @@ class ClusterStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class TzdataMember:
-    """Which release of the time zone database a node has; empty while it is not known."""
+    """The time zone database release of one member. `release` is empty if it is unknown."""
 
     id: str
     release: str
@@ -861,14 +1153,15 @@ class TzdataMember:
 
 @dataclass(frozen=True, kw_only=True)
 class TzdataStatus:
-    """Which release of the time zone database the cluster plans with, and who has which.
+    """The result of `Client.tzdata_status`.
 
     Attributes:
-        release: that the cluster plans with.
-        leader_release: that the leader has, and that would be applied.
-        zoned_job_count: jobs that are planned in some time zone.
-        zone_count: zones in which something is planned, or was.
-        change: the last change of the release, if one was applied lately.
+        release: The time zone database release that the cluster uses.
+        leader_release: The release on the leader, which `apply_tzdata` would switch to.
+        members: The release on each member.
+        zoned_job_count: The number of jobs that are planned in a time zone.
+        zone_count: The number of time zones that are or were in use.
+        change: The progress of the last release change, if it was recent.
     """
 
     release: str
@@ -881,15 +1174,18 @@ class TzdataStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class TzdataMove:
-    """A fire that another release of the time zone database moves.
+    """A fire time that a new time zone database release moves.
 
     Attributes:
-        local_time: on the clock of the zone as the cluster plans now; empty without `old_time`.
-        old_time, new_time: None where there is no such fire.
-        local_new_time: on the clock of the zone by the new rules.
-        late: the new instant has passed, so it fires at once, late.
-        decided_time: at these instants of the new rules nothing fires, since their local times
-            were decided already.
+        job: The job's name.
+        time_zone: The time zone whose rules change.
+        local_time: The local time under the current rules. Empty without `old_time`.
+        old_time: The instant under the current rules. None if the job does not fire under them.
+        new_time: The instant under the new rules. None if the job will not fire under them.
+        local_new_time: The local time under the new rules.
+        late: `new_time` has passed, so the job will fire immediately.
+        decided_time: Instants under the new rules that will not fire, because their local times
+            were already decided.
     """
 
     job: str
@@ -904,7 +1200,7 @@ class TzdataMove:
 
 @dataclass(frozen=True, kw_only=True)
 class TzdataPlan:
-    """One page of what a change of the release would move; see `plan_tzdata`."""
+    """One page from `Client.plan_tzdata`: what moves if `new_release` replaces `release`."""
 
     release: str
     new_release: str
@@ -915,7 +1211,7 @@ class TzdataPlan:
 
 @dataclass(frozen=True, kw_only=True)
 class TzdataApplied:
-    """The change of the release; `repeated` if it had been applied before."""
+    """The result of `Client.apply_tzdata`. `repeated` is true if it had already been applied."""
 
     release: str
     change: WideChangeProgress | None

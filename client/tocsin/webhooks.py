@@ -1,8 +1,8 @@
-"""Signatures of notifications: what the sender writes, and how a receiver checks it.
+"""Signs and verifies webhook notifications.
 
-The scheme is that of Standard Webhooks: HMAC-SHA256 over `{id}.{timestamp}.{body}`, so libraries of
-other languages for that scheme can check it too. The id is the notification's idempotency key, the
-same for all attempts; the timestamp is that of the attempt. See docs/guide/notifications.md.
+The scheme is Standard Webhooks: HMAC-SHA256 over `{id}.{timestamp}.{body}`. Its libraries for other
+languages can verify these requests too. The ID is the notification's idempotency key, which is the
+same for all attempts. The timestamp is that of the attempt. See docs/guide/notifications.md.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ _ENCODED = "whsec_"
 
 
 class BadSignature(TocsinError):
-    """The request was not signed with this secret, was changed, or is too old; do nothing of it."""
+    """The request was not signed with this secret, was altered, or is too old. Reject it."""
 
 
 def sign(secret: str, message_id: str, body: bytes, *, timestamp: int) -> dict[str, str]:
-    """The headers of a signed request.
+    """Returns the signature headers for a request.
 
     Args:
-        secret: text, or `whsec_` and base64; at least 16 bytes.
-        timestamp: unix seconds.
+        secret: Text, or `whsec_` followed by base64. At least 16 bytes.
+        timestamp: Unix time in seconds.
 
     Raises:
-        ValueError: the secret is too short, or not base64 after `whsec_`.
+        ValueError: The secret is too short, or is not base64 after `whsec_`.
     """
     return {
         ID_HEADER: message_id,
@@ -57,20 +57,26 @@ def verify(
     tolerance: timedelta = TOLERANCE,
     now: float | None = None,
 ) -> str:
-    """Checks a request, before anything of its body is read.
+    """Verifies a request's signature. Call it before parsing the body.
 
     Args:
-        headers: of the request, in any case of letters.
-        body: as it came, byte for byte.
-        tolerance: how far the timestamp may be from now, so that an old request cannot be repeated.
-        now: unix seconds; None: what this machine's clock says.
+        headers: The request's headers. The case of their names does not matter.
+        body: The body, exactly as received.
+        tolerance: How far the timestamp may be from now. This limits replays.
+        now: Unix time in seconds. Default: this machine's clock.
 
     Returns:
-        The notification's idempotency key: one that was seen before has been dealt with.
+        The notification's idempotency key. If you have seen it before, the request is a duplicate.
 
     Raises:
-        BadSignature: it is not from a sender with this secret, or not as it was sent, or too old.
-        ValueError: the secret is too short, or not base64 after `whsec_`.
+        BadSignature: The request was not signed with this secret, was altered, or is too old.
+        ValueError: The secret is too short, or is not base64 after `whsec_`.
+
+    Example:
+        >>> secret = "a secret of 16 bytes or more"
+        >>> headers = sign(secret, "event-1", b"{}", timestamp=1_800_000_000)
+        >>> verify(secret, headers, b"{}", now=1_800_000_005)
+        'event-1'
     """
     given = {name.lower(): value for name, value in headers.items()}
     try:

@@ -26,7 +26,7 @@ class AccessCalls(ServiceCalls):
     """Access control. All but `whoami` and the session methods need the admin role."""
 
     async def whoami(self) -> Identity:
-        """The caller's principal, roles and namespaces."""
+        """Returns the caller's principal, roles and namespaces."""
         request = access_pb2.WhoAmIRequest()
         response = await self._pool.call(lambda s: s.access.WhoAmI, request, within=self.timeout)
         return convert.from_identity(response)
@@ -42,9 +42,11 @@ class AccessCalls(ServiceCalls):
     ) -> list[str]:
         """Replaces the listed principals and namespace policies, and adds the listed tokens.
 
+        Needs the admin role.
+
         Args:
-            merge: add to existing roles and grants instead of replacing them.
-            prune: remove or revoke everything that is not listed.
+            merge: Add to existing roles and grants instead of replacing them.
+            prune: Remove or revoke everything that is not listed.
 
         Returns:
             A description of each change.
@@ -58,7 +60,7 @@ class AccessCalls(ServiceCalls):
         return list(response.changes)
 
     async def get_access(self) -> AccessPolicy:
-        """All principals, namespace policies and tokens, except root tokens."""
+        """Returns all principals, namespace policies and non-root tokens. Needs the admin role."""
         request, found = (
             access_pb2.ListAccessRequest(page_size=PAGE_SIZE),
             access_pb2.ListAccessResponse(),
@@ -78,7 +80,7 @@ class AccessCalls(ServiceCalls):
         )
 
     async def plan_access(self) -> AccessPolicy:
-        """The namespace policies to apply so that existing jobs and fences have their grants."""
+        """Returns the policies that existing jobs and fences need. Needs the admin role."""
         request = access_pb2.PlanAccessRequest()
         response = await self._pool.call(
             lambda s: s.access.PlanAccess, request, within=self.timeout
@@ -88,14 +90,26 @@ class AccessCalls(ServiceCalls):
     async def create_token(
         self, principal: str, roles: Sequence[str] = (), *, expire_time: datetime | None = None
     ) -> IssuedToken:
-        """Creates a token. The roles are added to the principal, and so to all its tokens."""
+        """Creates a token. Needs the admin role.
+
+        The roles are added to the principal, and so to all its tokens.
+
+        Raises:
+            FailedPrecondition: The cluster has no access control (AUTH_DISABLED).
+        """
         issued = generate_token(principal, expire_time)
         policy = AccessPolicy([Principal(principal, roles)], tokens=[issued.token])
         await self.apply_access(policy, merge=True)
         return issued
 
     async def revoke_token(self, token_id: str, *, request_id: str | None = None) -> Token:
-        """Permanently revokes a token and its sessions, and closes their streams."""
+        """Permanently revokes a token and its sessions, and closes their streams.
+
+        Needs the admin role.
+
+        Raises:
+            NotFound: The token does not exist.
+        """
         request = access_pb2.RevokeTokenRequest(
             id=token_id, request_id=request_id or new_request_id()
         )
@@ -126,7 +140,16 @@ class AccessCalls(ServiceCalls):
         administrative_only: bool = False,
         follow: bool = False,
     ) -> AsyncIterator[AccessEvent]:
-        """Yields the events after a sequence number. With `follow`, then waits for new ones."""
+        """Yields the events of the access log. Needs the admin role.
+
+        Args:
+            after: Continue after this sequence number.
+            administrative_only: Yield only changes to access or to the cluster itself.
+            follow: Wait for new events at the end.
+
+        Raises:
+            ValueError: `follow` is combined with `newest_first`.
+        """
         if follow and newest_first:
             raise ValueError("follow cannot be combined with newest_first")
         request = access_pb2.ListAccessEventsRequest(

@@ -39,22 +39,19 @@ class AsyncClient(
     ClusterCalls,
     AccessCalls,
 ):
-    """A client for code that runs in an event loop; `async with` closes its connections.
+    """A client for asyncio. It has the same arguments, methods and errors as `Client`.
 
-    Args:
-        endpoints: path of a cluster.yaml, or API addresses "host:port" (a list, or one text with
-            commas); None: $TOCSIN_ENDPOINTS, else those of the credential file, else
-            ./cluster.yaml. The test kit passes nodes.
-        timeout: seconds for a call with all its tries.
-        credentials: path of a secured cluster's credential file; None: $TOCSIN_CREDENTIALS.
-            Changes to the file take effect within a second.
+    The methods' examples use `Client`. With this class, `await` each call, or use `async for` where
+    `Client` returns an iterator. Use it in an `async with` block, or await `close`.
 
-    Raises:
-        ConfigError: the endpoints or credentials cannot be used.
-
-    Every method raises an ApiError of the class that fits: what the node refused, or NoLeader,
-    Unavailable, DeadlineExceeded or OutcomeUnknown when time is up. Changes take a `request_id`
-    (1 to 64 of [A-Za-z0-9_-]); given the same one again within a day, a change is done once.
+    Example:
+        >>> async def main():
+        ...     async with AsyncClient() as client:
+        ...         run = await client.trigger("report")
+        ...         await run.wait(timeout=60, check=True)
+        ...         return [job.name async for job in client.list_jobs()]
+        >>> asyncio.run(main())
+        ['default/report']
     """
 
     def __init__(
@@ -83,11 +80,11 @@ class AsyncClient(
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections; a later call opens new ones."""
+        """Closes the connections. A later call reconnects."""
         await self._triggers.close()
         await self._pool.close()
 
     @property
     def nodes(self) -> dict[str, str]:
-        """API address by node id, as the endpoints name them and as leaders were learnt."""
+        """The API address of each known node, by node ID."""
         return dict(self._pool.nodes)

@@ -18,7 +18,11 @@ class CalendarCalls(ServiceCalls):
     async def create_calendar(
         self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
     ) -> Calendar:
-        """Stores a new exclusion calendar; AlreadyExists if there is one of that name."""
+        """Creates an exclusion calendar.
+
+        Raises:
+            AlreadyExists: A calendar has this name. Use `apply_calendar` to create or replace it.
+        """
         request = calendar_pb2.CreateCalendarRequest(
             calendar=_convert.to_calendar(calendar),
             request_id=request_id or new_request_id(),
@@ -32,11 +36,21 @@ class CalendarCalls(ServiceCalls):
     async def apply_calendar(
         self, calendar: Calendar, *, request_id: str | None = None, validate_only: bool = False
     ) -> CalendarApplied:
-        """Makes the stored calendar what `calendar` says, creating it if need be.
+        """Creates a calendar or replaces its whole definition.
 
-        The jobs that name it are planned anew, a bounded number at a time; `get_calendar` says how
-        far that is. Conflict if `calendar.etag` is not 0 and the calendar has changed since, or
-        while the last change has not reached all jobs.
+        The jobs that use it are replanned in batches. `Calendar.change` reports the progress.
+
+        Raises:
+            Conflict: `calendar.etag` is not 0 and the calendar has changed, or the previous change
+                has not reached every job.
+
+        Example:
+            >>> holidays = Calendar(name="holidays", dates=[CalendarDates("2027-01-01")])
+            >>> client.apply_calendar(holidays).created
+            True
+            >>> job = client.update_job("report", exclusions=["holidays"]).job
+            >>> [fire.skipped for fire in client.preview("report", count=2).fires]
+            [True, False]
         """
         request = calendar_pb2.UpdateCalendarRequest(
             calendar=_convert.to_calendar(calendar),
@@ -50,7 +64,11 @@ class CalendarCalls(ServiceCalls):
         return _convert.from_calendar_applied(response)
 
     async def get_calendar(self, name: str, *, stale_ok: bool = False) -> Calendar:
-        """One calendar, with the progress of its last change."""
+        """Returns a calendar, with the progress of its last change.
+
+        Raises:
+            NotFound: The calendar does not exist.
+        """
         request = calendar_pb2.GetCalendarRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(
             lambda s: s.calendars.GetCalendar, request, within=self.timeout
@@ -60,7 +78,7 @@ class CalendarCalls(ServiceCalls):
     async def list_calendars(
         self, parent: str = "", *, stale_ok: bool = False
     ) -> AsyncIterator[Calendar]:
-        """All calendars of a namespace (or of all) by name, fetched in pages."""
+        """Iterates by name over the calendars of the namespace `parent`, or of all namespaces."""
         token = ""
         while True:
             request = calendar_pb2.ListCalendarsRequest(
@@ -78,7 +96,13 @@ class CalendarCalls(ServiceCalls):
     async def delete_calendar(
         self, name: str, *, etag: int = 0, request_id: str | None = None
     ) -> None:
-        """Removes a calendar; FailedPrecondition while jobs name it."""
+        """Deletes a calendar.
+
+        Raises:
+            NotFound: The calendar does not exist.
+            FailedPrecondition: A job uses it.
+            Conflict: `etag` is not 0 and does not match.
+        """
         request = calendar_pb2.DeleteCalendarRequest(
             name=name, etag=etag, request_id=request_id or new_request_id()
         )
@@ -87,7 +111,16 @@ class CalendarCalls(ServiceCalls):
     async def preview_calendar(
         self, what: str | Calendar, *, after: datetime | None = None, count: int = 5
     ) -> CalendarPreview:
-        """What a stored calendar (by name) excludes, or one that is not stored."""
+        """Returns the next periods that a calendar excludes. Stores nothing.
+
+        Args:
+            what: The name of a stored calendar, or a `Calendar`.
+            after: An aware datetime to start from. Default: now.
+            count: The number of periods to return, 1 to 1,000.
+
+        Raises:
+            NotFound: The named calendar does not exist.
+        """
         request = calendar_pb2.PreviewCalendarRequest(count=count)
         if isinstance(what, str):
             request.name = what

@@ -20,10 +20,19 @@ class ClusterCalls(ServiceCalls):
     """Status, members, leadership, backups, clocks and the time zone database."""
 
     async def cluster_status(self, node_id: str | None = None) -> ClusterStatus:
-        """The cluster as one node sees it, also without a leader.
+        """Returns the cluster's status as one node sees it. Works without a leader.
 
         Args:
-            node_id: ask this node only (Unavailable if it does not answer); None: any node.
+            node_id: Ask only this node. Default: any node.
+
+        Raises:
+            Unavailable: The node does not respond.
+            ValueError: `node_id` is not in `nodes`.
+
+        Example:
+            >>> status = client.cluster_status()
+            >>> status.leader_id, status.has_quorum, status.job_count
+            ('n1', True, 1)
         """
         if node_id is not None:
             self._require_known(node_id)
@@ -34,10 +43,13 @@ class ClusterCalls(ServiceCalls):
         return _convert.from_status(response)
 
     async def node_diagnostics(self, node_id: str, *, probe: bool = False) -> NodeDiagnostics:
-        """One node's certificates and log format. Needs the monitor role.
+        """Returns one node's certificates and log format. Needs the monitor role.
 
         Args:
-            probe: also test its disk and its missing links, which can take a few seconds.
+            probe: Also test its disk and its missing links, which can take a few seconds.
+
+        Raises:
+            ValueError: `node_id` is not in `nodes`.
         """
         self._require_known(node_id)
         request = cluster_pb2.GetDiagnosticsRequest(probe=probe)
@@ -52,7 +64,7 @@ class ClusterCalls(ServiceCalls):
             raise ValueError(f"{node_id!r} is not a node of this cluster; known nodes: {known}")
 
     async def list_members(self) -> list[Member]:
-        """The members as the leader sees them, with the progress of those that are joining."""
+        """Returns the members as the leader sees them, with the progress of any that is joining."""
         request = cluster_pb2.ListMembersRequest()
         response = await self._pool.call(
             lambda s: s.cluster.ListMembers, request, within=self.timeout
@@ -60,39 +72,37 @@ class ClusterCalls(ServiceCalls):
         return [from_member(member) for member in response.members]
 
     async def add_member(self, node_id: str, addresses: Mapping[str, str]) -> None:
-        """Adds a learner, which the leader promotes when it is ready. A repeat is harmless.
+        """Adds a learner, which the leader promotes when it is ready. Safe to repeat.
 
         Args:
-            addresses: `host:port` by listener, as in the cluster file: at least "raft" and "api".
+            addresses: `host:port` by listener, as in the cluster file. `raft` and `api` are
+                required.
 
         Raises:
-            FailedPrecondition: the id or an address is taken, or there already is a learner.
+            FailedPrecondition: The ID or an address is taken, or there already is a learner.
         """
         request = cluster_pb2.AddMemberRequest(node_id=node_id, addresses=addresses)
         await self._pool.call(lambda s: s.cluster.AddMember, request, within=self.timeout)
 
     async def remove_member(self, node_id: str) -> None:
-        """Removes a node permanently. A repeat is harmless.
+        """Removes a node permanently. Safe to repeat.
 
         Raises:
-            NotFound: there is no such node.
-            FailedPrecondition: the remaining voters would have no quorum (QUORUM_AT_RISK).
+            NotFound: The node is not a member.
+            FailedPrecondition: The remaining voters would have no quorum (QUORUM_AT_RISK).
         """
         request = cluster_pb2.RemoveMemberRequest(node_id=node_id)
         await self._pool.call(lambda s: s.cluster.RemoveMember, request, within=self.timeout)
 
     async def transfer_leadership(self, target_id: str = "") -> str:
-        """Makes another node the leader; changes wait meanwhile, for three seconds at most.
+        """Makes another node the leader, and returns its ID. Writes wait for up to 3 seconds.
 
         Args:
-            target_id: a node; empty for any that is fit and has caught up.
-
-        Returns:
-            Id of the node that leads now.
+            target_id: The node to make leader. Default: any node that is fit and caught up.
 
         Raises:
-            NotFound: there is no such node.
-            FailedPrecondition: it lags (TARGET_NOT_CAUGHT_UP), is not there, or is not fit.
+            NotFound: The node is not a member.
+            FailedPrecondition: The node lags (TARGET_NOT_CAUGHT_UP), is unreachable or is unfit.
         """
         request = cluster_pb2.TransferLeadershipRequest(target_id=target_id)
         response = await self._pool.call(
@@ -107,16 +117,18 @@ class ClusterCalls(ServiceCalls):
         node_id: str | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> Backup:
-        """Saves the state of one node to a file that `tocsin restore` takes.
+        """Saves one node's state to a file for `tocsin restore`.
 
         Args:
-            path: a file there is replaced, once the new one is whole.
-            node_id: take it from this node; None: from the leader, or any node if none is known.
-            progress: called with the bytes that have come, and all that will.
+            path: An existing file is replaced only once the backup is complete.
+            node_id: The node to back up. Default: the leader, or any node if there is none.
+            progress: Called with the bytes received and the total. `Client` calls it on its
+                background thread.
 
         Raises:
-            ApiError: the node refused, or it broke off; take it again.
-            OSError: the file could not be written.
+            ApiError: The node refused, or the transfer was interrupted. Take the backup again.
+            OSError: The file could not be written.
+            ValueError: `node_id` is not in `nodes`.
         """
         node = node_id or await self._pool.choose()
         self._require_known(node)
@@ -125,13 +137,14 @@ class ClusterCalls(ServiceCalls):
         return await _backup.save(parts, Path(path), node_id=node, progress=progress)
 
     async def trust_clock(self, node_id: str) -> datetime:
-        """Takes one node's wall clock for cluster time, when no majority of them agrees.
+        """Uses one node's wall clock as cluster time when no majority of the clocks agrees.
 
         Returns:
-            Cluster time now; it may be later than that clock, as it never goes back.
+            The current cluster time. It can be later than that clock, because it never goes back.
 
         Raises:
-            FailedPrecondition: a majority agrees, or that node's clock was not measured.
+            NotFound: The node is not a member.
+            FailedPrecondition: A majority agrees, or the node's clock has not been measured.
         """
         request = cluster_pb2.TrustClockRequest(node_id=node_id)
         response = await self._pool.call(
@@ -140,17 +153,17 @@ class ClusterCalls(ServiceCalls):
         return _convert.from_timestamp(response.cluster_time)
 
     async def tzdata_status(self) -> TzdataStatus:
-        """Which release of the time zone database the cluster plans with, and who has which."""
+        """Returns the time zone database release in use, and the release on each member."""
         response = await self._pool.call(
             lambda s: s.cluster.GetTzdata, cluster_pb2.GetTzdataRequest(), within=self.timeout
         )
         return _convert.from_tzdata_status(response)
 
     async def plan_tzdata(self) -> AsyncIterator[TzdataPlan]:
-        """What the leader's release would move, a page at a time; there is at least one.
+        """Yields the fire times that the leader's release would move, in one or more pages.
 
         Raises:
-            FailedPrecondition: the leader has an older release than the cluster plans with.
+            FailedPrecondition: The leader's release is older than the one in use.
         """
         token = ""
         while True:
@@ -164,12 +177,11 @@ class ClusterCalls(ServiceCalls):
                 return
 
     async def apply_tzdata(self) -> TzdataApplied:
-        """Plans with the leader's release from now on; its change reaches the jobs by and by.
+        """Switches to the leader's time zone database release, and replans jobs in batches.
 
         Raises:
-            FailedPrecondition: not every node has that release, or the cluster plans with a newer
-                one.
-            Conflict: another wide change goes on.
+            FailedPrecondition: A member lacks that release, or the cluster uses a newer one.
+            Conflict: Another wide change, such as a calendar update, is in progress.
         """
         response = await self._pool.call(
             lambda s: s.cluster.ApplyTzdata, cluster_pb2.ApplyTzdataRequest(), within=self.timeout

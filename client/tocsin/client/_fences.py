@@ -16,18 +16,25 @@ class FenceCalls(ServiceCalls):
     async def advance_fence(
         self, resource: str, *, run: str, token: int, ttl: timedelta | None = None
     ) -> Fence:
-        """Raises the fence of a resource to a run's token, just before writing to it.
+        """Raises a resource's fence to an attempt's token. Call it just before writing.
 
-        For targets that cannot refuse a lower token themselves. It narrows the window in which an
-        older attempt can still write, and cannot close it: the caller may be frozen between this
-        answer and its write.
+        Use it for resources that cannot reject a lower token themselves. It narrows the window in
+        which an older attempt can write, but cannot close it: the caller can freeze between this
+        call and its write.
 
         Args:
-            run, token: of the attempt that calls, as its context has them.
-            ttl: how long to remember; None: 30 days.
+            resource: A name that all writers of the resource use.
+            run, token: The `run` and `fencing_token` of the handler's context.
+            ttl: How long to keep the fence, 1 minute to 365 days. Default: 30 days.
 
         Raises:
-            Fenced: the lease is over, or a newer attempt or run was there before: do not write.
+            Fenced: The lease has ended, or a newer attempt or run has advanced the fence. Do not
+                write.
+
+        Example:
+            >>> def publish(ctx: Context) -> None:
+            ...     client.advance_fence("today.pdf", run=ctx.run, token=ctx.fencing_token)
+            ...     bucket.put("today.pdf", render())
         """
         request = fence_pb2.AdvanceFenceRequest(resource=resource, run=run, fencing_token=token)
         if ttl is not None:
@@ -38,7 +45,7 @@ class FenceCalls(ServiceCalls):
         return _convert.from_fence(response.fence)
 
     async def get_fence(self, resource: str, *, stale_ok: bool = False) -> Fence:
-        """The highest token that was shown for a resource; 0 if there is none."""
+        """Returns a resource's fence. Its `highest_token` is 0 if there is none."""
         request = fence_pb2.GetFenceRequest(resource=resource, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.fences.GetFence, request, within=self.timeout)
         return _convert.from_fence(response.fence)

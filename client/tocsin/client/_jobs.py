@@ -51,7 +51,17 @@ class JobCalls(RunCalls):
     async def create_job(
         self, job: Job, *, request_id: str | None = None, validate_only: bool = False
     ) -> Job:
-        """Stores a new job; AlreadyExists if there is one of that name."""
+        """Creates a job, and returns it with its defaults filled in.
+
+        Raises:
+            AlreadyExists: A job has this name. Use `apply_job` to create or replace it.
+            NotFound: A job in `after` or a calendar in `exclusions` does not exist.
+
+        Example:
+            >>> job = Job(name="billing/invoice", handler="invoice", schedules=[Cron("0 6 1 * *")])
+            >>> print(client.create_job(job).next_fire_time)
+            2027-01-01 06:00:00+00:00
+        """
         request = job_pb2.CreateJobRequest(
             job=_convert.to_job(job),
             request_id=request_id or new_request_id(),
@@ -71,24 +81,35 @@ class JobCalls(RunCalls):
         validate_only: bool = False,
         **fields: Unpack[JobFields],
     ) -> Applied:
-        """Makes the stored job what is said here, creating it if need be; the same is no change.
+        """Creates a job or replaces its whole definition. An identical definition changes nothing.
 
-            await client.apply_job(handler=send_report, schedule=Cron("0 7 * * *"))
-            await client.apply_job("prod/ny", handler=send_report, args={"region": "ny"})
-            await client.apply_job(Job(name="prod/ny", handler="send_report"))
+        Pass either a `Job`, or a handler and other fields.
 
         Args:
-            job: a Job, which says everything itself; else the job's name. None: the handler's name.
-            handler: a function that a worker of this program declares as its handler, or the name
-                of a handler.
-            schedule: one or several; none: it runs only when triggered.
-            args: the handler's arguments, which must fit it.
-            fields: what else a Job may say, by the names that it has there.
+            job: A `Job`, or the job's name. Default: the handler's name.
+            handler: A handler's name, or a function that a `Worker` in this program has registered.
+                A function also supplies the default queue.
+            schedule: One schedule or several. Without one, the job runs only on demand.
+            args: The handler's keyword arguments, which are stored as the JSON payload.
+            fields: Other fields of `Job`, such as `queue` or `retry_policy`.
 
         Raises:
-            NotAHandler: no worker has declared the function.
-            TypeError: `args` do not fit it.
-            Conflict: `etag` is not 0 and the job has changed since.
+            NotAHandler: No worker has registered the function, or its name or queue is ambiguous.
+            TypeError: `args` do not match the function, or the arguments conflict.
+            ValueError: `args` cannot be encoded as JSON.
+            NotFound: A job in `after` or a calendar in `exclusions` does not exist.
+            Conflict: `etag` is not 0 and the job has changed.
+
+        Example:
+            >>> daily = Cron("0 7 * * *", "America/New_York")
+            >>> client.apply_job(
+            ...     "ny", handler=report, schedule=daily, args={"region": "ny"}
+            ... ).created
+            True
+            >>> client.apply_job(
+            ...     "ny", handler=report, schedule=daily, args={"region": "ny"}
+            ... ).changed
+            False
         """
         wanted = job_of(job, handler, schedule, args, fields)
         request = job_pb2.UpdateJobRequest(
@@ -111,18 +132,23 @@ class JobCalls(RunCalls):
         validate_only: bool = False,
         **fields: Unpack[JobFields],
     ) -> Applied:
-        """Replaces only the given attributes of a job. The result lists the `differences`.
-
-        Concurrent changes to other attributes are kept.
+        """Changes only the given fields of a job. Concurrent changes to other fields are kept.
 
         Args:
-            schedule: replaces all schedules.
-            cron: replaces the expression of the job's one cron schedule, and keeps its zone.
+            schedule: Replaces all schedules.
+            cron: Replaces the expression of the job's only cron schedule, and keeps its time zone.
+            args: Replaces the payload with these keyword arguments.
+            fields: Other fields of `Job`.
 
         Raises:
-            NotFound: there is no such job.
-            Conflict: `etag` is given and the job has changed since.
-            ValueError: `cron` is given, and the job has no cron schedule or several.
+            NotFound: The job does not exist.
+            Conflict: `etag` is given and the job has changed, or it changed during every try.
+            TypeError: A field cannot be set, or the arguments conflict.
+            ValueError: `cron` is given, and the job does not have exactly one cron schedule.
+
+        Example:
+            >>> client.update_job("report", priority=9).differences
+            {'priority': (5, 9)}
         """
         if unknown := fields.keys() - JobFields.__annotations__.keys():
             raise TypeError(f"update_job cannot set {', '.join(sorted(unknown))}")
@@ -156,17 +182,25 @@ class JobCalls(RunCalls):
     async def apply_jobs(
         self, jobs: Iterable[Job], *, request_id: str | None = None
     ) -> list[JobResult]:
-        """`apply_job` for many, in batches: the fast way to store them. One result each, in order.
+        """Creates or replaces many jobs in batches, which is much faster than `apply_job`.
 
-        A job that is refused keeps no other from being stored; its result says why. The timeout
-        holds for each batch.
+        The client's timeout applies to each batch.
 
         Args:
-            request_id: batches get it with their number, so a repeat of the whole call must hold
-                the same jobs in the same order.
+            request_id: Each batch uses this ID with its number appended, so a repeated call must
+                have the same jobs in the same order.
+
+        Returns:
+            One result per job, in order. A rejected job does not affect the others or raise an
+            exception, so check each result's `ok`.
 
         Raises:
-            ApiError: of some jobs it is not known what became; repeat the call under the same id.
+            ApiError: A batch failed, and some jobs may have been stored. Repeat the call.
+
+        Example:
+            >>> jobs = [Job(name=name, handler="report") for name in ("eu", "us", "Not valid")]
+            >>> [result.ok for result in client.apply_jobs(jobs)]
+            [True, True, False]
         """
         request_id = request_id or new_request_id()
         results: list[JobResult] = []
@@ -202,13 +236,25 @@ class JobCalls(RunCalls):
         return _convert.from_job_results(response, batch.columns.names)
 
     async def get_job(self, name: str, *, stale_ok: bool = False) -> Job:
-        """One job. `stale_ok`: from the state of whichever node is asked, which may lag."""
+        """Returns a job.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> print(client.get_job("report").next_fire_time)
+            2027-01-01 07:00:00+00:00
+        """
         request = job_pb2.GetJobRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
     async def dependants_of(self, name: str) -> list[str]:
-        """Names of the jobs that come after a job, in order, the first 100."""
+        """Returns the sorted names of the first 100 jobs that list this job in `after`.
+
+        Raises:
+            NotFound: The job does not exist.
+        """
         request = job_pb2.GetJobRequest(name=name)
         response = await self._pool.call(lambda s: s.jobs.GetJob, request, within=self.timeout)
         return list(response.dependants)
@@ -216,10 +262,16 @@ class JobCalls(RunCalls):
     async def list_jobs(
         self, parent: str = "", filter: str = "", *, stale_ok: bool = False
     ) -> AsyncIterator[Job]:
-        """All jobs of a namespace (or of all) by name, fetched in pages.
+        """Iterates over jobs by name, fetching them in pages.
 
         Args:
-            filter: terms that must all hold, such as "label.team=pay queue=slow paused=true".
+            parent: A namespace, or empty for all.
+            filter: Space-separated terms that must all match, such as `label.team=pay queue=slow
+                paused=true`.
+
+        Example:
+            >>> [job.name for job in client.list_jobs(filter="paused=false")]
+            ['default/report']
         """
         token = ""
         while True:
@@ -245,7 +297,22 @@ class JobCalls(RunCalls):
         etag: int = 0,
         request_id: str | None = None,
     ) -> None:
-        """Removes a job; FailedPrecondition if it has active runs that are not to be cancelled."""
+        """Deletes a job.
+
+        Args:
+            cancel_active_runs: Cancel its unfinished runs.
+            etag: If not 0, delete the job only if this is its current etag.
+
+        Raises:
+            NotFound: The job does not exist.
+            FailedPrecondition: It has unfinished runs, and `cancel_active_runs` is false.
+            Conflict: `etag` does not match.
+
+        Example:
+            >>> client.delete_job("report", cancel_active_runs=True)
+            >>> list(client.list_jobs())
+            []
+        """
         request = job_pb2.DeleteJobRequest(
             name=name,
             etag=etag,
@@ -255,7 +322,20 @@ class JobCalls(RunCalls):
         await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)
 
     async def pause_job(self, name: str, note: str = "", *, request_id: str | None = None) -> Job:
-        """Stops deciding occurrences; runs that exist go on. `note`: who and why, for people."""
+        """Stops scheduling a job. Existing runs continue, and triggers still work.
+
+        Args:
+            note: Why the job is paused. At most 256 characters.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.pause_job("report", "database upgrade").paused
+            True
+            >>> client.resume_job("report").paused
+            False
+        """
         request = job_pb2.PauseJobRequest(
             name=name, note=note, request_id=request_id or new_request_id()
         )
@@ -263,7 +343,11 @@ class JobCalls(RunCalls):
         return _convert.from_job(response.job)
 
     async def resume_job(self, name: str, *, request_id: str | None = None) -> Job:
-        """Ends a pause; what came due during it follows the job's misfire policy."""
+        """Resumes a job. Its misfire policy decides what came due during the pause.
+
+        Raises:
+            NotFound: The job does not exist.
+        """
         request = job_pb2.ResumeJobRequest(name=name, request_id=request_id or new_request_id())
         response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
         return _convert.from_job(response.job)
@@ -271,13 +355,39 @@ class JobCalls(RunCalls):
     async def trigger(
         self, name: str, *, payload: bytes | None = None, request_id: str | None = None
     ) -> AsyncTriggeredRun:
-        """Makes a run now, named `.../manual-<request_id>`; `await run.wait()` gives its end.
+        """Creates a run now, even if the job is paused. Call `wait` on the result for its outcome.
 
-        Have as many calls outstanding as you like: they share one stream to the leader, so that
-        thousands a second are made, and each has its own answer as if it were alone.
+        Concurrent triggers share one stream to the leader, and each gets its own result. A
+        handler's failure is not raised here; `wait(check=True)` raises it as `RunFailed`.
 
         Args:
-            payload: given to the handler in place of the job's.
+            payload: Replaces the job's payload for this run. See `Job.json`.
+            request_id: Names the run `manual-<request_id>`. For 24 hours, repeating the call with
+                the same ID creates no second run. Default: a random ID.
+
+        Raises:
+            NotFound: The job does not exist.
+            InvalidArgument: The name or request ID is invalid, the ID was used for a different
+                request, or the payload is too large.
+            NotAllowed: The token is invalid or lacks the operator role, or the editor role if
+                `payload` is given.
+            Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
+            FailedPrecondition: The cluster's state does not allow the call; see `reason`.
+            Unavailable: No node was reachable within the timeout.
+            NoLeader: The cluster had no leader within the timeout.
+            DeadlineExceeded: No response arrived within the timeout. The run may exist, so repeat
+                the call with the error's `request_id`.
+            OutcomeUnknown: The leader or connection was lost. The run may exist, so repeat the call
+                with the error's `request_id`.
+            ConfigError: The process was forked after its parent had made a call.
+            TypeError: `payload` is not bytes.
+
+        Example:
+            >>> run = client.trigger("report", payload=Job.json(region="eu"), request_id="order-7")
+            >>> run.name
+            'default/report/manual-order-7'
+            >>> run.wait(timeout=60, check=True).result_json
+            {'region': 'eu'}
         """
         request = job_pb2.TriggerJobRequest(
             name=name,
@@ -292,17 +402,27 @@ class JobCalls(RunCalls):
     async def trigger_many(
         self, triggers: Iterable[Trigger | str], *, request_id: str | None = None
     ) -> AsyncTriggeredRuns:
-        """`trigger` for many: jobs by name, or `Trigger(job, payload)`. One run for each, in order.
-
-        They are sent in batches, each of which the timeout holds for. A trigger that is refused
-        keeps no other from its run; `refused` of the result says why.
+        """Creates many runs, in batches. The client's timeout applies to each batch.
 
         Args:
-            request_id: each trigger gets it with its number, so a repeat of the whole call must
-                hold the same ones in the same order; 1 to 56 characters.
+            triggers: Job names, or `Trigger` values to give payloads.
+            request_id: Each trigger uses this ID with its number appended, so a repeated call must
+                have the same triggers in the same order. 1 to 56 characters.
+
+        Returns:
+            The created runs, in order. A rejected trigger does not affect the others or raise an
+            exception; it is listed in the result's `refused`.
 
         Raises:
-            ApiError: of some it is not known what became; repeat the call under the same id.
+            ApiError: A batch failed, and some runs may exist. Repeat the call with the error's
+                `request_id`.
+
+        Example:
+            >>> runs = client.trigger_many([Trigger("report", Job.json(region="eu")), "typo"])
+            >>> [run.result_json for run in runs.wait(timeout=60)]
+            [{'region': 'eu'}]
+            >>> [each.reason for each in runs.refused]
+            ['JOB_NOT_FOUND']
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in triggers]
 
@@ -321,12 +441,24 @@ class JobCalls(RunCalls):
         on_excluded: OnExcluded | str = OnExcluded.DEFAULT,
         job: str = "",
     ) -> Preview:
-        """The next nominal times of a stored job (by name), or of schedules that are not stored.
+        """Returns the next fire times of a job or schedule. Stores nothing.
 
         Args:
-            exclusions, on_excluded: calendars to try with schedules; a stored job has its own.
-            job: name of the stored job in whose place the schedules are tried, from whose creation
-                an interval counts.
+            what: The name of a stored job, or one or more schedules.
+            after: An aware datetime to start from. Default: now.
+            count: The number of times to return, 1 to 1,000.
+            exclusions, on_excluded: Calendars to apply to the schedules, as in `Job`. A stored job
+                uses its own.
+            job: A stored job whose schedules `what` would replace. Intervals count from its
+                creation.
+
+        Raises:
+            NotFound: The job or a calendar does not exist.
+
+        Example:
+            >>> preview = client.preview(Cron("0 9 * * MON", "Europe/Berlin"), count=2)
+            >>> [fire.local_time for fire in preview.fires]
+            ['2027-01-04 09:00 CET', '2027-01-11 09:00 CET']
         """
         request = job_pb2.PreviewFireTimesRequest(
             count=count,
@@ -354,7 +486,14 @@ class JobCalls(RunCalls):
         *,
         stale_ok: bool = False,
     ) -> list[OccurrenceRange]:
-        """The ledger of a job, oldest first: what became of each nominal time."""
+        """Returns a job's ledger, which records the outcome of each nominal time, oldest first.
+
+        Args:
+            from_time, to_time: Inclusive bounds. Default: the whole ledger.
+
+        Raises:
+            NotFound: The job does not exist.
+        """
         ranges: list[OccurrenceRange] = []
         request = job_pb2.ListOccurrencesRequest(name=name, page_size=10_000, stale_ok=stale_ok)
         if from_time is not None:
@@ -378,10 +517,16 @@ class JobCalls(RunCalls):
         *,
         stale_ok: bool = False,
     ) -> list[JobAudit]:
-        """Recomputes schedules and compares them with the ledger; one result for each job.
+        """Recomputes schedules and compares them with the ledger. Returns one result per job.
 
         Args:
-            parent: a job, a namespace, or nothing for all jobs.
+            parent: A job as `namespace/job`, a namespace, or empty for all jobs.
+            from_time, to_time: Audit nominal times after `from_time`, up to and including
+                `to_time`. Default: all that can be recomputed.
+
+        Example:
+            >>> [(audit.name, audit.fault_count) for audit in client.audit_jobs()]
+            [('default/report', 0)]
         """
         audits: dict[str, JobAudit] = {}
         request = job_pb2.AuditJobsRequest(parent=parent, stale_ok=stale_ok)
@@ -402,12 +547,21 @@ class JobCalls(RunCalls):
     async def explain(
         self, name: str, time: datetime | str, *, stale_ok: bool = False
     ) -> list[Explanation]:
-        """Why a job ran at a time, or did not: the causal chain, by log index.
+        """Explains why a job did or did not run at a given time.
 
         Args:
-            time: an aware datetime; or a text such as "2027-03-14T02:30" or a naive datetime, on
-                the clock of the job's first cron schedule. That clock may show a time twice: then
-                there are two explanations.
+            time: An aware datetime, or a local time in the zone of the job's first cron schedule.
+                Give a local time as a naive datetime or as text such as `2027-03-14T02:30`.
+
+        Returns:
+            One explanation, or two if a clock change repeats the local time.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> [each.is_nominal for each in client.explain("report", "2027-01-01T07:30")]
+            [False]
         """
         request = job_pb2.ExplainOccurrenceRequest(name=name, stale_ok=stale_ok)
         if isinstance(time, str):
@@ -432,18 +586,28 @@ class JobCalls(RunCalls):
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> Backfill:
-        """Has occurrences run that were missed or skipped; it goes on in the cluster.
+        """Starts creating runs for past occurrences that were missed or skipped.
+
+        The backfill continues in the cluster after this call returns. Follow it with
+        `get_backfill`.
 
         Args:
-            from_time, to_time: nominal times, both inclusive; `to_time` is at most, and by default,
-                the last decided one.
-            max_concurrent_runs: of it that are not over, at a time; 0: 10.
-            again: every nominal time, whatever became of it, also before the job's creation; their
-                runs are named `<time>~<request_id>`.
-            validate_only: count them, and change nothing.
+            from_time, to_time: Nominal times, both inclusive. The default and maximum of `to_time`
+                is the last decided time.
+            max_concurrent_runs: The most unfinished runs that the backfill keeps at once, 1 to 100.
+                0 means 10.
+            again: Run every nominal time whatever its outcome, including times before the job's
+                creation. These runs are named `<time>~<request_id>`.
+            validate_only: Count the occurrences without changing anything.
 
         Raises:
-            Conflict: another backfill of the job goes on.
+            NotFound: The job does not exist.
+            Conflict: The job already has an active backfill.
+
+        Example:
+            >>> start = datetime(2026, 12, 25, tzinfo=UTC)
+            >>> client.backfill("report", start, again=True).total_count
+            7
         """
         request = job_pb2.BackfillJobRequest(
             name=name,
@@ -459,13 +623,17 @@ class JobCalls(RunCalls):
         return _convert.from_backfill(response.backfill)
 
     async def get_backfill(self, name: str, *, stale_ok: bool = False) -> Backfill | None:
-        """How far the newest backfill of a job has come; None if there was none lately."""
+        """Returns the progress of a job's latest backfill, or None if there was no recent one."""
         request = job_pb2.GetBackfillRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetBackfill, request, within=self.timeout)
         return _convert.from_backfill(response.backfill) if response.HasField("backfill") else None
 
     async def cancel_backfill(self, name: str, *, request_id: str | None = None) -> Backfill | None:
-        """Ends the backfill of a job and cancels its runs that wait; the newest one, if any."""
+        """Stops the active backfill and cancels its pending runs. Running attempts continue.
+
+        Returns:
+            The job's latest backfill, or None if there was no recent one.
+        """
         request = job_pb2.CancelBackfillRequest(
             name=name, request_id=request_id or new_request_id()
         )

@@ -28,18 +28,23 @@ class LogCalls(ServiceCalls):
     async def read_log(
         self, name: str, *, attempt: int | None = None, follow: bool = False
     ) -> AsyncIterator[LogChunk]:
-        """The log of one attempt of a run, in order. Needs the operator role.
+        """Yields the log of one attempt of a run, in order. Needs the operator role.
 
         If no log is stored or reachable, yields the excerpt from the run's record instead.
 
         Args:
-            attempt: its number; None for the latest.
-            follow: wait for the attempt to start, and continue until it ends. For a run that is
-                waiting, the latest attempt is then the next one.
+            attempt: The attempt's number. Default: the latest.
+            follow: Wait for the attempt to start, and continue until it ends. For a waiting run,
+                the default attempt is then the next one.
 
         Raises:
-            NotFound: there is no such run or attempt.
-            Unavailable: the web processes became unreachable part of the way through.
+            NotFound: The run or attempt does not exist.
+            Unavailable: The web processes became unreachable part of the way through.
+            ValueError: `attempt` is less than 1.
+
+        Example:
+            >>> run = client.trigger("report").wait(timeout=60)
+            >>> output = b"".join(bytes(chunk) for chunk in client.read_log(run.name))
         """
         if attempt is not None and attempt < 1:
             raise ValueError(f"attempt is {attempt}: it must be at least 1")

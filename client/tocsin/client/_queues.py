@@ -17,10 +17,17 @@ class QueueCalls(ServiceCalls):
     async def list_queues(
         self, kind: QueueKind | str = QueueKind.QUEUE, filter: str = "", *, stale_ok: bool = False
     ) -> AsyncIterator[Queue]:
-        """All queues (or namespaces) that are limited, paused, named by jobs or served, by name.
+        """Iterates over queues or namespaces by name.
+
+        It includes those that have limits, are paused, are named by a job or are served by a
+        worker.
 
         Args:
-            filter: terms that must all hold, such as "paused=true limited=true".
+            filter: Space-separated terms that must all match: `paused=true` or `limited=true`.
+
+        Example:
+            >>> [(queue.name, queue.worker_count) for queue in client.list_queues()]
+            [('default', 1)]
         """
         request = queue_pb2.ListQueuesRequest(
             kind=_convert.to_queue_kind(kind),
@@ -41,7 +48,7 @@ class QueueCalls(ServiceCalls):
     async def get_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, stale_ok: bool = False
     ) -> Queue:
-        """One queue or namespace: its limits, and how many of its runs wait and are held."""
+        """Returns the limits and run counts of a queue or namespace, even if no job uses it."""
         request = queue_pb2.GetQueueRequest(
             kind=_convert.to_queue_kind(kind), name=name, stale_ok=stale_ok
         )
@@ -51,10 +58,17 @@ class QueueCalls(ServiceCalls):
     async def set_queue(
         self, queue: Queue, *, request_id: str | None = None, validate_only: bool = False
     ) -> Queue:
-        """Replaces the limits of a queue or namespace; whether it is paused stays as it is.
+        """Replaces the limits of a queue or namespace, without changing its pause.
 
-        What is held already goes on, also above a lowered limit. Conflict if `queue.etag` is not 0
-        and the limits have changed since.
+        Leased runs continue, even above a lowered limit.
+
+        Raises:
+            Conflict: `queue.etag` is not 0 and the queue has changed.
+
+        Example:
+            >>> mail = Queue(name="mail", max_concurrent_runs=4, rate_limit=RateLimit(10))
+            >>> client.set_queue(mail).max_concurrent_runs
+            4
         """
         request = queue_pb2.UpdateQueueRequest(
             queue=_convert.to_queue(queue),
@@ -74,7 +88,16 @@ class QueueCalls(ServiceCalls):
         *,
         request_id: str | None = None,
     ) -> Queue:
-        """Stops giving runs out; those that are held go on, and jobs go on firing."""
+        """Stops dispatching the runs of a queue or namespace.
+
+        Leased runs continue, and jobs continue to fire.
+
+        Example:
+            >>> client.pause_queue("mail", "provider outage").paused
+            True
+            >>> client.resume_queue("mail").paused
+            False
+        """
         request = queue_pb2.PauseQueueRequest(
             kind=_convert.to_queue_kind(kind),
             name=name,
@@ -89,7 +112,7 @@ class QueueCalls(ServiceCalls):
     async def resume_queue(
         self, name: str, kind: QueueKind | str = QueueKind.QUEUE, *, request_id: str | None = None
     ) -> Queue:
-        """Ends a pause; what waits is given out in its order, within the limits."""
+        """Resumes dispatching the runs of a queue or namespace, in order and within its limits."""
         request = queue_pb2.ResumeQueueRequest(
             kind=_convert.to_queue_kind(kind),
             name=name,
@@ -108,7 +131,12 @@ class QueueCalls(ServiceCalls):
         etag: int = 0,
         request_id: str | None = None,
     ) -> None:
-        """Removes limits and pause; jobs and runs stay. NotFound if there are none."""
+        """Removes the limits and pause of a queue or namespace. Its jobs and runs are kept.
+
+        Raises:
+            NotFound: It has no limits and is not paused.
+            Conflict: `etag` is not 0 and does not match.
+        """
         request = queue_pb2.DeleteQueueRequest(
             kind=_convert.to_queue_kind(kind),
             name=name,

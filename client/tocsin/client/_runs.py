@@ -25,7 +25,16 @@ class RunCalls(ServiceCalls):
     """
 
     async def get_run(self, name: str, *, stale_ok: bool = False) -> Run:
-        """One run, by `namespace/job/run`."""
+        """Returns the run named `namespace/job/run`.
+
+        Raises:
+            NotFound: The run does not exist or is no longer retained.
+
+        Example:
+            >>> name = client.trigger("report").name
+            >>> client.get_run(name).job
+            'default/report'
+        """
         request = run_pb2.GetRunRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.runs.GetRun, request, within=self.timeout)
         return _convert.from_run(response.run)
@@ -33,11 +42,17 @@ class RunCalls(ServiceCalls):
     async def list_runs(
         self, parent: str = "", filter: str = "", *, stale_ok: bool = False
     ) -> AsyncIterator[Run]:
-        """The runs of a job or namespace (or all), newest first, fetched in pages.
+        """Iterates over runs, newest first, fetching them in pages.
 
         Args:
-            filter: terms that must all hold, such as "state=FAILED queue=slow label.team=pay" or
-                "ended>=2026-11-29T07:00:00Z".
+            parent: A job as `namespace/job`, a namespace, or empty for all jobs.
+            filter: Space-separated terms that must all match, such as `state=FAILED queue=slow
+                label.team=pay` or `ended>=2026-11-29T07:00:00Z`.
+
+        Example:
+            >>> run = client.trigger("report", request_id="1").wait(timeout=60)
+            >>> [run.name for run in client.list_runs("default/report", "state=SUCCEEDED")]
+            ['default/report/manual-1']
         """
         token = ""
         while True:
@@ -58,14 +73,25 @@ class RunCalls(ServiceCalls):
     async def watch_runs(
         self, parent: str = "", filter: str = "", from_revision: int = 0
     ) -> AsyncIterator[RunChanges]:
-        """Runs as they change, without end; goes on by itself over leader changes.
+        """Yields runs as they change. The watch never ends, and continues across leader changes.
+
+        If the watch falls too far behind, it starts again with the existing runs.
 
         Args:
-            from_revision: what changed after it; 0: the runs as they are, then changes.
+            parent, filter: As for `list_runs`.
+            from_revision: Yield the changes after this revision. With 0, yield the existing runs
+                first.
 
         Raises:
-            RevisionCompacted: `from_revision` is too old. If the watch itself falls too far behind,
-                it begins anew with the runs as they are.
+            RevisionCompacted: `from_revision` is too old.
+
+        Example:
+            >>> run = client.trigger("report", request_id="1")
+            >>> for changes in client.watch_runs(filter="state=SUCCEEDED"):
+            ...     if changes.runs:
+            ...         print(changes.runs[0].name)
+            ...         break
+            default/report/manual-1
         """
         revision, leaderless = from_revision, False
 
@@ -88,11 +114,21 @@ class RunCalls(ServiceCalls):
                 revision = from_revision = 0
 
     async def wait_run(self, name: str, timeout: float | None = None) -> Run:
-        """Waits until a run has ended, however it ended; leaders may change meanwhile.
+        """Waits for the named run to end, with any outcome, and returns it.
+
+        The wait continues across leader changes and outages.
+
+        Args:
+            timeout: Seconds to wait. Default: no limit.
 
         Raises:
-            WaitTimeout: it has not, after `timeout` seconds. It is a TimeoutError too.
-            NotFound: there is no such run, or it is not kept any more.
+            WaitTimeout: The run has not ended in time. It is not cancelled.
+            NotFound: The run does not exist or is no longer retained.
+
+        Example:
+            >>> name = client.trigger("report").name
+            >>> print(client.wait_run(name, timeout=60).state)
+            SUCCEEDED
         """
         began = asyncio.get_running_loop().time()
         run = await _waiting.read(self, name, timeout)
@@ -103,16 +139,17 @@ class RunCalls(ServiceCalls):
     async def wait_for_runs(
         self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False
     ) -> list[Run]:
-        """Waits until all of these have ended, with one watch for each job; in order.
+        """Waits for several runs to end, and returns them in the same order.
 
         Args:
-            runs: as `trigger`, `get_run` or `list_runs` gave them.
-            check: whether it is an error that one did not succeed.
+            runs: Runs from `trigger`, `get_run` or `list_runs`.
+            timeout: Seconds to wait. Default: no limit.
+            check: Raise `RunFailed` unless every run succeeds.
 
         Raises:
-            WaitTimeout: some have not ended, after `timeout` seconds.
-            RunFailed: with `check`: some failed or were cancelled.
-            NotFound: one has ended, and is not kept any more.
+            WaitTimeout: Some runs have not ended in time. They are not cancelled.
+            RunFailed: `check` is true, and a run failed or was cancelled.
+            NotFound: A run has ended and is no longer retained.
         """
         ended = await _waiting.ends(self, runs, timeout)
         if check:
@@ -122,7 +159,23 @@ class RunCalls(ServiceCalls):
     async def cancel_runs(
         self, names: Sequence[str], reason: str = "", *, request_id: str | None = None
     ) -> list[ItemResult]:
-        """Asks for the end of runs; one result for each name, in order."""
+        """Cancels the named runs, 1 to 1,000 of them.
+
+        A waiting run ends immediately. A leased run ends when its worker has stopped it or its
+        lease expires.
+
+        Returns:
+            One result per name, in order. A run that is missing or has ended raises no exception,
+            so check each result's `ok`.
+
+        Example:
+            >>> queue = client.pause_queue("default")
+            >>> run = client.trigger("report")
+            >>> [result.ok for result in client.cancel_runs([run.name], "not needed")]
+            [True]
+            >>> print(client.get_run(run.name).state)
+            CANCELLED
+        """
         request = run_pb2.CancelRunsRequest(
             names=names, reason=reason, request_id=request_id or new_request_id()
         )
@@ -136,12 +189,22 @@ class RunCalls(ServiceCalls):
         current_definition: bool = False,
         request_id: str | None = None,
     ) -> list[ItemResult]:
-        """Makes runs that failed or were cancelled wait again; one result for each, in order.
+        """Makes the named failed or cancelled runs pending again, 1 to 1,000 of them.
 
-        All their attempts are before them, under the same idempotency key.
+        Each run gets a full set of attempts, and keeps its idempotency key.
 
         Args:
-            current_definition: run the job as it is defined now, not as when the run was created.
+            current_definition: Use the job's current definition instead of the one that the run was
+                created with.
+
+        Returns:
+            One result per name, in order. A run that cannot be retried raises no exception, so
+            check each result's `ok`.
+
+        Example:
+            >>> run = client.trigger("report").wait(timeout=60)
+            >>> [result.reason for result in client.retry_runs([run.name])]
+            ['RUN_SUCCEEDED']
         """
         request = run_pb2.RetryRunsRequest(
             names=names,
@@ -161,13 +224,21 @@ class RunCalls(ServiceCalls):
         progress: Progress | None = None,
         request_id: str | None = None,
     ) -> WideChange:
-        """Asks for the end of all unfinished runs that match, however many there are.
+        """Cancels every unfinished run that matches a filter, and returns the counts.
 
         Args:
-            filter: as for `list_runs`; "*" for all.
-            parent: a job, a namespace, or nothing for all.
-            validate_only: count them, and change nothing.
-            progress: called each time there is news of a change that takes long.
+            filter: As for `list_runs`, or `*` for all runs.
+            parent: A job as `namespace/job`, a namespace, or empty for all jobs.
+            reason: A reason to show with the runs.
+            validate_only: Count the runs without changing anything.
+            progress: Called with the counts so far during a long operation. `Client` calls it on
+                its background thread.
+
+        Example:
+            >>> queue = client.pause_queue("default")
+            >>> runs = client.trigger_many(["report"] * 3)
+            >>> client.cancel_matching("state=PENDING", "default/report").changed_count
+            3
         """
         request = run_pb2.CancelRunsRequest(
             filter=filter,
@@ -191,9 +262,14 @@ class RunCalls(ServiceCalls):
         progress: Progress | None = None,
         request_id: str | None = None,
     ) -> WideChange:
-        """Makes all runs that match and have failed or been cancelled wait again.
+        """Retries every failed or cancelled run that matches a filter, and returns the counts.
 
-        Arguments as for `cancel_matching`. Runs that their start deadline ended are left alone.
+        The arguments are those of `cancel_matching` and `retry_runs`. Runs that missed their start
+        deadline are not retried.
+
+        Example:
+            >>> client.retry_matching("state=FAILED", validate_only=True).matched_count
+            0
         """
         request = run_pb2.RetryRunsRequest(
             filter=filter,

@@ -73,10 +73,50 @@ def _run_handles(runs: AsyncTriggeredRuns, client: Client) -> TriggeredRuns:
 
 
 class Client:
-    """A client for code without an event loop; usable from any thread; `with` closes it.
+    """A blocking client that manages jobs, follows runs and inspects the cluster.
 
-    Arguments, methods and errors are those of AsyncClient. The work happens on one background
-    thread, started by the first call.
+    It is safe to use from any thread. It connects on its first call, and does its work on one
+    background thread. Use it in a `with` block, or call `close`.
+
+    Calls go to the leader, and are retried across leader changes until `timeout`. Methods that
+    return an iterator make their calls, and raise their errors, as you iterate. A job name without
+    a namespace is in the namespace `default`.
+
+    Many methods take these options:
+
+        request_id     Makes a write safe to repeat: for 24 hours, the same ID has no further
+                       effect. 1 to 64 characters from [A-Za-z0-9_-]. Default: a random ID.
+        validate_only  Check the request and return its result, but change nothing.
+        stale_ok       Let any node answer from its own state, which may be out of date.
+
+    Any method can raise the errors below, in addition to those that it lists. After an `ApiError`
+    whose `may_have_taken_effect` is true, repeat the call with the error's `request_id`.
+
+    Args:
+        endpoints: API addresses as `host:port`, in a list or separated by commas, or the path of a
+            cluster file. Default: the first that exists of `$TOCSIN_ENDPOINTS`, the addresses in
+            the credential file, the `tocsin dev` node of this directory, and `./cluster.yaml`.
+        timeout: Seconds allowed for each call, including its retries.
+        credentials: The path of a secured cluster's credential file. Default:
+            `$TOCSIN_CREDENTIALS`. Changes to the file take effect within a second.
+
+    Raises:
+        ConfigError: The endpoints or credentials are unusable, or the process was forked after its
+            parent had made a call.
+        InvalidArgument: The request is invalid, or its request ID was used for a different one.
+        NotAllowed: The token is invalid or lacks the role.
+        Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
+        FailedPrecondition: The cluster's state does not allow the call; see `reason`.
+        Unavailable: No node was reachable within the timeout.
+        NoLeader: The cluster had no leader within the timeout.
+        DeadlineExceeded: No response arrived within the timeout. A write may have succeeded.
+        OutcomeUnknown: The leader or connection was lost during a write, which may have succeeded.
+
+    Example:
+        >>> with Client() as client:
+        ...     run = client.trigger("report").wait(timeout=60)
+        >>> print(run.state)
+        SUCCEEDED
     """
 
     def __init__(
@@ -101,12 +141,12 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes the connections and ends the background thread; a later call starts it anew."""
+        """Closes the connections and stops the background thread. A later call reconnects."""
         self._portal.close()
 
     @property
     def nodes(self) -> dict[str, str]:
-        """As AsyncClient.nodes."""
+        """The API address of each known node, by node ID."""
         return self._async.nodes
 
     # Jobs

@@ -80,22 +80,12 @@ for _field in dataclasses.fields(Run):
 
 
 class AsyncTriggeredRun(_Handle):
-    """The run that `AsyncClient.trigger` made, as it was then; `wait` gives it as it ended."""
+    """The `Run` that `AsyncClient.trigger` created, as it was then. Await `wait` for its end."""
 
     _client: RunCalls
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
-        """Waits until the run has ended, however it ended; leaders may change meanwhile.
-
-        Args:
-            timeout: seconds; None: as long as it takes.
-            check: whether a run that failed or was cancelled is an error.
-
-        Raises:
-            WaitTimeout: it has not ended in time; the run itself goes on.
-            RunFailed: with `check`: it ended as FAILED or CANCELLED.
-            NotFound: it has ended, and its history is not kept any more.
-        """
+        """Waits for the run to end and returns it, like `TriggeredRun.wait`."""
         (run,) = await _waiting.ends(self._client, [self], timeout)
         if check:
             _waiting.checked([run])
@@ -103,20 +93,32 @@ class AsyncTriggeredRun(_Handle):
 
 
 class TriggeredRun(_Handle):
-    """The run that `Client.trigger` made, as it was then; `wait` gives it as it ended."""
+    """The `Run` that `Client.trigger` created, as it was then. Call `wait` for its end."""
 
     _client: Client
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
-        """As AsyncTriggeredRun.wait."""
+        """Waits for the run to end, with any outcome, and returns its final state.
+
+        The wait continues across leader changes and outages.
+
+        Args:
+            timeout: Seconds to wait. Default: no limit.
+            check: Raise `RunFailed` unless the run succeeds.
+
+        Raises:
+            WaitTimeout: The run has not ended in time. It is not cancelled.
+            RunFailed: `check` is true, and the run failed or was cancelled.
+            NotFound: The run has ended and is no longer retained.
+        """
         return self._client.wait_for_runs([self], timeout, check=check)[0]
 
 
 class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
-    """The runs of a batch, in order, and what was refused.
+    """The list of runs that `AsyncClient.trigger_many` created, in order.
 
     Attributes:
-        refused: the triggers that made no run, and why.
+        refused: An `ItemResult` for each trigger that was rejected.
     """
 
     def __init__(
@@ -127,12 +129,16 @@ class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
         self._client = client
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> list[Run]:
-        """As AsyncTriggeredRun.wait, for all of them; the runs as they ended, in order."""
+        """Waits for all the runs to end and returns them, like `Client.wait_for_runs`."""
         return await self._client.wait_for_runs(self, timeout, check=check)
 
 
 class TriggeredRuns(list[TriggeredRun]):
-    """As AsyncTriggeredRuns, of a Client."""
+    """The list of runs that `Client.trigger_many` created, in order.
+
+    Attributes:
+        refused: An `ItemResult` for each trigger that was rejected.
+    """
 
     def __init__(
         self, runs: Iterable[TriggeredRun], refused: Sequence[ItemResult], client: Client
@@ -142,7 +148,7 @@ class TriggeredRuns(list[TriggeredRun]):
         self._client = client
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> list[Run]:
-        """As AsyncTriggeredRuns.wait."""
+        """Waits for all the runs to end and returns them, like `Client.wait_for_runs`."""
         return self._client.wait_for_runs(self, timeout, check=check)
 
 

@@ -16,10 +16,14 @@ class WorkerCalls(ServiceCalls):
     """Listing and draining workers."""
 
     async def list_workers(self, *, with_lost: bool = False) -> list[WorkerInfo]:
-        """The workers that have a session with the leader, by id.
+        """Returns the workers that are connected to the leader, sorted by ID.
 
         Args:
-            with_lost: also those that hold leases and have no session now.
+            with_lost: Include disconnected workers that still hold leases.
+
+        Example:
+            >>> [worker.handlers for worker in client.list_workers()]
+            [('report',)]
         """
         workers: list[WorkerInfo] = []
         request = worker_pb2.ListWorkersRequest(with_lost=with_lost, page_size=PAGE_SIZE)
@@ -41,22 +45,22 @@ class WorkerCalls(ServiceCalls):
         deadline: timedelta | None = None,
         request_id: str | None = None,
     ) -> list[WorkerInfo]:
-        """Asks a worker to take nothing more, to finish what it has and to end, as SIGTERM does.
+        """Asks a worker to take no more runs, finish its attempts and exit, as SIGTERM does.
 
         Args:
-            worker_id: all processes that go by it are meant.
-            instance_id: one process among them.
-            reason: for the worker's log.
-            deadline: handlers that still run after this are stopped, and their attempts failed; of
-                several calls the earliest one holds. None: as long as they need.
+            worker_id: Drains every process with this ID.
+            instance_id: Drains only this one of those processes.
+            reason: A reason for the worker's log.
+            deadline: Handlers still running after this long are stopped, and their attempts fail.
+                If you drain twice, the earlier deadline applies. Default: no limit.
 
         Returns:
-            The processes that have said that they drain. None if they had left before this could be
-            told: an earlier try had reached them.
+            The processes that confirmed the drain. The list is empty if an earlier try reached them
+            and they have already exited.
 
         Raises:
-            NotFound: no such worker has a session.
-            Unavailable: it does not say that it drains (WORKER_SILENT): it is frozen or cut off.
+            NotFound: No such worker is connected.
+            Unavailable: The worker did not confirm (WORKER_SILENT). It is frozen or disconnected.
         """
         request = worker_pb2.DrainWorkerRequest(
             worker_id=worker_id,

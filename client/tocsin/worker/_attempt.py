@@ -80,16 +80,12 @@ class Setting:
 
 @dataclass(frozen=True, kw_only=True)
 class Retry:
-    """What a handler's code knows about trying again. The job's policy says when, and how often.
-
-    Of the two the stricter one counts: a handler can give up earlier than the job's policy would,
-    and wait longer, not the other way round.
+    """A handler's own retry rules, which can only make the job's `RetryPolicy` stricter.
 
     Attributes:
-        max_attempts: after this many the handler gives up, whatever the job allows; None: as the
-            job's policy says.
-        give_up_on: exception classes after which no further attempt can help.
-        wait: at least this long before the next attempt; None: as the job's policy says.
+        max_attempts: Give up after this many attempts. None leaves it to the job.
+        give_up_on: Exception classes that fail the run without a retry.
+        wait: The minimum delay before the next attempt. None leaves it to the job.
     """
 
     max_attempts: int | None = None
@@ -104,7 +100,7 @@ class Retry:
                 raise TypeError(f"give_up_on contains {kind!r}, expected exception classes")
 
     def failure(self, error: BaseException, attempt: int) -> AttemptFailed:
-        """What an attempt that raised is reported as."""
+        """Applies these rules to a handler's exception, and returns the failure to report."""
         if isinstance(error, AttemptFailed):
             kind, retryable, after = error.kind, error.retryable, error.retry_after
         else:

@@ -63,19 +63,34 @@ _F = TypeVar("_F", bound=_Function)
 
 
 class Worker:
-    """Runs the handlers of this process for a cluster.
+    """Takes runs from a cluster and calls this process's handlers.
+
+    A handler is called as `function(context, **arguments)`, where the arguments come from the job's
+    payload, a JSON object. Its return value is the run's result, which must be JSON, normally of at
+    most 16 KiB. If it raises, the attempt fails and the job's retry policy applies. Raise
+    `Permanent` to prevent a retry, or `RetryLater` to delay it.
+
+    Async handlers run on the worker's event loop, and others on threads.
 
     Args:
-        endpoints, credentials: as for AsyncClient.
-        queues: which queues to take runs from.
-        slots: how many attempts may be under way at once, 1 to 10,000.
-        worker_id: for people; default: host name and process id.
-        labels: for people and filters.
-        capture_logging: copy what handlers log with `logging` to the logs of their runs.
+        endpoints, credentials: As for `Client`.
+        queues: The queues to take runs from.
+        slots: The most attempts to run at once, 1 to 10,000.
+        worker_id: The name shown in lists and attempts. Default: the host name and process ID.
+        labels: Labels shown with the worker.
+        capture_logging: Copy the `logging` records of handlers to their run logs.
 
-    A handler is called as `function(context, **arguments)`, with the members of the payload, a JSON
-    object, as arguments. What it returns must be JSON of at most 16 KiB. If it raises, the attempt
-    failed: `Permanent` says that no further attempt can help, `RetryLater` when the next may come.
+    Raises:
+        ValueError: `slots` is out of range, or a name cannot be encoded as UTF-8.
+        TypeError: `queues` is a string instead of a list.
+
+    Example:
+        >>> worker = Worker(queues=["mail"], slots=4)
+        >>> @worker.handler
+        ... def send(ctx: Context, to: str) -> dict[str, str]:
+        ...     return {"sent": to}
+        >>> if __name__ == "__main__":
+        ...     worker.run()
     """
 
     def __init__(
@@ -136,9 +151,16 @@ class Worker:
     def handler(
         self, function: _F | str | None = None, /, *, name: str | None = None, **options: Any
     ) -> _F | Callable[[_F], _F]:
-        """Decorator: makes a function the handler of its own name, or of `name`.
+        """A decorator that registers a function as a handler, and returns it unchanged.
 
-        The name can also be the first argument. Options as for `add_handler`.
+        Args:
+            name: The handler's name, which can also be the first argument. Default: the function's
+                name.
+            options: The options of `add_handler`, which also lists the errors.
+
+        Example:
+            >>> @worker.handler("sync.v2", retry=Retry(give_up_on=(KeyError,)))
+            ... async def sync(ctx: Context, account: int) -> None: ...
         """
         if isinstance(function, str):
             if name is not None:
@@ -163,20 +185,30 @@ class Worker:
         interrupt: bool = False,
         grace: timedelta = GRACE,
     ) -> None:
-        """Makes `function` the handler called `name`; jobs name it in `handler`.
+        """Registers a function as the handler called `name`.
 
         Args:
-            raw: call it as `function(context, payload)`, with the bytes as they are; bytes that it
-                returns are then the result as they are.
-            retry: which failures are worth another attempt, as far as the code knows.
-            timeout: an attempt may take no longer, even where its job allows more.
-            executor: "process" gives each attempt a process of its own, which costs some tenths of
-                a second: for work that holds the interpreter, or that must be killed. The function
-                must be at the top level of a module, and its module importable without effects.
-            interrupt: for plain functions that do not ask `context.check()`: raises in them what it
-                would raise, between two steps of Python code.
-            grace: how long the process of an attempt that was told to stop may go on before it is
-                killed. One that has lost its lease is killed at once.
+            name: The name that jobs use: 1 to 128 characters from `[A-Za-z0-9._:-]`.
+            raw: Call it as `function(context, payload)` with the payload's bytes. Bytes that it
+                returns become the result unchanged.
+            retry: Rules that make the job's retry policy stricter.
+            timeout: The maximum duration of an attempt, if shorter than the job's.
+            executor: `process` runs each attempt in a new process, which takes a few tenths of a
+                second to start. Use it for code that holds the GIL or may need to be killed. The
+                function must be at the top level of a module that is safe to import.
+            interrupt: When a threaded handler must stop, raise the exception inside it instead of
+                waiting for it to call `check`. Only Python code can be interrupted.
+            grace: How long an attempt's process may take to stop before it is killed. After a lost
+                lease, it is killed immediately.
+
+        Raises:
+            ValueError: The name is invalid or taken, or `executor` is unknown.
+            TypeError: `function` is not callable.
+
+        Example:
+            >>> def checksum(ctx: Context, payload: bytes) -> bytes:
+            ...     return b"%d" % sum(payload)
+            >>> worker.add_handler("checksum", checksum, raw=True)
         """
         if not callable(function):
             raise TypeError(f"handler {name!r} must be a function, got {function!r}")
@@ -203,20 +235,20 @@ class Worker:
     # Serving
 
     def run(self) -> None:
-        """Serves until SIGTERM or SIGINT, then drains and returns.
+        """Runs the worker until it is drained by SIGTERM, SIGINT or a drain request.
 
-        The first signal takes no more runs and waits for those under way; the second stops them;
-        the third kills the process. In a thread other than the main one no signals are handled.
-        Where the program has set up no logging, lines of INFO and above go to stderr.
+        After the first signal, it takes no more runs and waits for its attempts. A second signal
+        stops them, and a third kills the process. Signals are handled only on the main thread.
 
-        Meanwhile the garbage collector looks for cycles less often, unless its thresholds have been
-        changed: by default it takes as long as all else that a short run costs here. `serve`, which
-        shares its process, leaves the collector alone.
+        If logging is not configured, it logs to stderr at level INFO. It also makes the garbage
+        collector run less often, unless the program has changed the thresholds. `serve` does
+        neither.
 
         Raises:
-            ApiError: the cluster refuses this worker.
-            SystemExit: 2, after one line on stderr, if the endpoints cannot be used; `serve` raises
-                ConfigError instead.
+            ApiError: The cluster rejected the worker.
+            RuntimeError: The worker has no handlers, or is already running.
+            SystemExit: The endpoints or credentials are unusable. It prints the error, and exits
+                with code 2.
         """
         try:
             resolve(self.endpoints, self.credentials)
@@ -229,13 +261,17 @@ class Worker:
             asyncio.run(self._run())
 
     async def serve(self, stop: asyncio.Event | None = None) -> None:
-        """Serves until drained; async handlers run on the calling loop.
+        """Runs the worker on the current event loop until it is drained. Handles no signals.
+
+        Cancelling the call stops running attempts immediately.
 
         Args:
-            stop: when set, the worker drains. Cancelling the call stops what is running at once.
+            stop: Setting this event drains the worker.
 
         Raises:
-            ApiError: the cluster refuses this worker.
+            ApiError: The cluster rejected the worker.
+            ConfigError: The endpoints or credentials are unusable.
+            RuntimeError: The worker has no handlers, or is already running.
         """
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Pool(nodes()), log_urls), FLUSH_S
@@ -263,12 +299,12 @@ class Worker:
             await logs.close(flush_s)
 
     def drain(self, reason: str = "drained") -> None:
-        """Takes no more runs; serving ends when those under way are reported. From any thread."""
+        """Stops taking runs. The worker returns once its attempts are reported. Thread-safe."""
         if self._session is not None:
             self._session.drain(reason)
 
     def abort(self) -> None:
-        """Drains, but stops what is running first. From any thread."""
+        """Stops running attempts with `Draining`, then drains the worker. Thread-safe."""
         if self._session is not None:
             self._session.abort()
 
