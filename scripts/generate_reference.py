@@ -1,4 +1,4 @@
-"""Generates the CLI, configuration and job file references from the source."""
+"""Generates the CLI, configuration, job file and Python references from the source."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, get_args, get_origin
 
 import click
 from pydantic.fields import FieldInfo
+from python_reference import Page, table
 
 from tocsin._specs import job_fields, values
 from tocsin._specs.job_documents import FILE_KEYS
@@ -69,13 +70,6 @@ JOB_FILE_HELP = {
     "at": "Run once at this time, such as 2026-11-29T07:00:00Z.",
     "payload": "The handler's payload as text, or `@FILE` to read a file. Prefer `args`.",
 }
-
-
-def table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    return "\n".join(
-        "| " + " | ".join(" ".join(cell.split()).replace("|", r"\|") for cell in row) + " |"
-        for row in [titles, ["---"] * len(titles), *rows]
-    )
 
 
 def cli_page() -> Iterator[str]:
@@ -171,6 +165,12 @@ def configuration_page() -> Iterator[str]:
         yield table(("Key", "Default", "Values", "Description"), rows)
 
 
+def python_page() -> Iterator[str]:
+    yield "# Python API reference"
+    yield NOTICE.format("the docstrings in client/tocsin")
+    yield from Page().render()
+
+
 def code(value: object) -> str:
     return f"`[{', '.join(value)}]`" if isinstance(value, list) else f"`{value}`"
 
@@ -236,6 +236,7 @@ def main() -> None:
         "cli.md": cli_page,
         "configuration.md": configuration_page,
         "job-file.md": job_file_page,
+        "python.md": python_page,
     }
     for name, page in pages.items():
         path, content = arguments.directory / name, ("\n\n".join(page()) + "\n").encode()

@@ -17,7 +17,7 @@ PAGES = sorted(
     for pattern in ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md")
     for path in ROOT.glob(pattern)
 )
-GENERATED = ("docs/reference/cli.md", "docs/reference/configuration.md")
+GENERATED = [f"docs/reference/{name}.md" for name in ("cli", "configuration", "python")]
 WRITTEN = [page for page in PAGES if page not in GENERATED]
 TEST_COMMENT = re.compile(r"<!-- test: (\S+) -->")
 
