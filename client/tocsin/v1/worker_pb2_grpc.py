@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class WorkerServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Serves worker sessions, and lists and drains workers.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -52,27 +53,27 @@ class WorkerServiceStub(object):
 
 
 class WorkerServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Serves worker sessions, and lists and drains workers.
+    """
 
     def Session(self, request_iterator, context):
-        """Only the leader serves sessions; other nodes answer Redirect.
+        """Opens a worker session. Only the leader serves one; other nodes respond with Redirect.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListWorkers(self, request, context):
-        """The workers that have a session with the leader.
+        """Lists the workers that are connected to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DrainWorker(self, request, context):
-        """Asks worker processes to take nothing more, to finish what they have and to end, by a deadline if
-        there is one. Answered when each has said that it drains, which from then on it tells every leader by itself. WORKER_NOT_FOUND
-        if there is none of that id; WORKER_SILENT if one does not say so: it is frozen or cut off, and
-        the call may be repeated. Asking again changes nothing.
+        """Asks a worker's processes to take no more runs, finish their attempts and exit. Returns when
+        each has confirmed; they then keep draining across leader changes. Safe to retry. Reasons:
+        WORKER_NOT_FOUND, WORKER_SILENT (a process is frozen or disconnected, and did not confirm).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -105,7 +106,8 @@ def add_WorkerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class WorkerService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Serves worker sessions, and lists and drains workers.
+    """
 
     @staticmethod
     def Session(request_iterator,
