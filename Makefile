@@ -52,7 +52,7 @@ mutation: .venv/.installed ## plant bugs in the source, one at a time, and check
 
 check: check-format check-lint check-imports check-types check-stubs check-oldest check-docs ## format, lint, types, stubs, docs
 
-docs: .venv/.installed ## regenerate the CLI and configuration references
+docs: .venv/.installed ## regenerate the reference pages
 	$(BIN)/python scripts/generate_reference.py docs/reference
 
 docs-site: .tools/zensical/.installed ## build the manual into build/docs/site; fails on a broken link

@@ -48,12 +48,16 @@ class NamespacePolicy:
 
 @dataclass(frozen=True)
 class Token:
-    """What the cluster knows about a token. The cluster sets the fields after `expire_time`.
+    """What the cluster knows about a token.
 
     Attributes:
-        sha256: the hash of the token's text, in hexadecimal.
-        status: active, expired, revoked, or suspended after a restore.
-        parent_id: for a login session, the id of the token that opened it.
+        sha256: The hash of the token's text, in hexadecimal.
+        principal: The name of its principal.
+        expire_time: None if it never expires.
+        create_time: Output only.
+        status: Output only. `active`, `expired`, `revoked`, or `suspended` after a restore.
+        parent_id: Output only. For a login session, the ID of the token that opened it.
+        id: The first 16 digits of the hash.
     """
 
     sha256: str
@@ -62,7 +66,7 @@ class Token:
     create_time: datetime | None = None
     status: str = ""
     parent_id: str = ""
-    id: str = field(init=False)  # the first 16 digits of the hash
+    id: str = field(init=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "id", self.sha256[:16])

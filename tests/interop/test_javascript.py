@@ -1,9 +1,12 @@
-"""Another language, with nothing but the protos: it follows the leader through a kill."""
+"""A client and a worker in another language, made from nothing but the protos."""
 
 from __future__ import annotations
 
 import asyncio
+import base64
+import contextlib
 import json
+import os
 import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -11,11 +14,15 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
+from google.protobuf import json_format
 
 from tests.docs.pages import block
 from tests.support.cluster import running
+from tocsin import Job, RetryPolicy
 from tocsin._transport.cluster_file import endpoints
+from tocsin.v1 import worker_pb2, worker_pb2_grpc
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -67,11 +74,133 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
     assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))], seen
 
 
-async def _start(addresses: Any, env: dict[str, str]) -> asyncio.subprocess.Process:
+async def test_a_javascript_worker_runs_jobs_through_a_failover_and_drains(tmp_path):
+    with running(tmp_path, 3, secured=True) as cluster:
+        addresses = dict(endpoints(str(cluster.scratch.config)).api).values()
+        async with (
+            asyncio.timeout(PATIENCE_S),
+            cluster.client() as client,
+            _worker(addresses, cluster.scratch.client_environment()) as (process, lines),
+        ):
+            leader = await cluster.leader(client)
+            retry = RetryPolicy(max_attempts=2, initial_backoff=timedelta(milliseconds=1))
+            await client.apply_job(handler="greet", retry_policy=retry, overlap_policy="ALLOW")
+
+            async def start(**arguments):
+                run = await client.trigger("greet", payload=Job.json(**arguments))
+                await anext(line async for line in lines if line.get("started") == run.name)
+                return run
+
+            run = await (await start(name="Ada")).wait(check=True)
+            assert run.result_json == {"greeting": "Hello, Ada"}
+            run = await (await start()).wait()
+            assert [str(each.error) for each in run.attempts] == ["TypeError: name is required"] * 2
+
+            long = await start(name="Ada", wait_ms=600_000)
+            cluster.scratch.kill(leader)
+            await anext(line async for line in lines if "leader" in line)
+            await client.cancel_runs([long.name])
+            assert [each.outcome for each in (await long.wait()).attempts] == ["CANCELLED"]
+
+            once = RetryPolicy(max_attempts=1)
+            await client.update_job(
+                "greet", attempt_timeout=timedelta(seconds=1), retry_policy=once
+            )
+            run = await (await start(name="Ada", wait_ms=600_000)).wait()
+            assert run.attempts[-1].error.kind == "timed-out"
+
+            await client.update_job("greet", attempt_timeout=timedelta(hours=1))
+            long = await start(name="Ada", wait_ms=600_000)
+            (worker,) = await client.list_workers()
+            await client.drain_worker(worker.worker_id, deadline=timedelta(seconds=0.5))
+            assert (await long.wait()).attempts[-1].error.kind == "draining"
+            assert await process.wait() == 0
+
+
+class _ScriptedLeader(worker_pb2_grpc.WorkerServiceServicer):
+    """Lets a test read and write the frames of a session."""
+
+    def __init__(self):
+        self.incoming, self.outgoing = asyncio.Queue(), asyncio.Queue()
+
+    async def Session(self, requests, context):  # noqa: N802 - the name of the RPC
+        async def read():
+            async for frame in requests:
+                self.incoming.put_nowait(frame)
+
+        reader = asyncio.create_task(read())
+        try:
+            while frame := await self.outgoing.get():
+                yield frame
+        finally:
+            reader.cancel()
+
+    def send(self, **frame):
+        self.outgoing.put_nowait(json_format.ParseDict(frame, worker_pb2.SessionResponse()))
+
+    async def receive(self, kind):
+        """The next frame of this kind. Skips heartbeats that name no lease."""
+        while True:
+            frame = await self.incoming.get()
+            if frame.HasField(kind) and (kind != "heartbeat" or frame.heartbeat.items):
+                return getattr(frame, kind)
+
+
+async def test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expired_ones():
+    leader, server = _ScriptedLeader(), grpc.aio.server()
+    worker_pb2_grpc.add_WorkerServiceServicer_to_server(leader, server)
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    await server.start()
+    a, b = ({"run": run, "attempt": 1, "fencing_token": 7} for run in "ab")
+    item = {
+        "handler": "greet",
+        "payload": base64.b64encode(Job.json(name="Ada", wait_ms=600_000)).decode(),
+        "lease_duration": "2s",
+        "attempt_timeout": "600s",
+    }
+    try:
+        async with (
+            asyncio.timeout(PATIENCE_S),
+            _worker([address], {"PATH": os.environ["PATH"]}) as (_, lines),
+        ):
+            await leader.receive("hello")
+            leader.send(welcome={"heartbeat_interval": "1s", "incarnation": "first"})
+            leader.send(assignments={"seq": 1, "items": [item | {"lease": x} for x in (a, b)]})
+            leader.send(heartbeat_ack={"seq": (await leader.receive("heartbeat")).seq, "lost": [a]})
+            assert await anext(line["started"] async for line in lines if "started" in line) == "b"
+            (report,) = (await leader.receive("completions")).items
+            assert (report.lease.run, report.released) == ("a", True)
+
+            (report,) = (
+                await leader.receive("completions")
+            ).items  # no later heartbeat is answered
+            assert (report.lease.run, report.error.kind) == ("b", "lease-lost")
+
+            leader.outgoing.put_nowait(None)
+            hello = await leader.receive("hello")
+            assert ([lease.run for lease in hello.held], hello.incarnation) == (["a", "b"], "first")
+    finally:
+        await server.stop(None)
+
+
+@contextlib.asynccontextmanager
+async def _worker(addresses, env):
+    process = await _start(addresses, env, "worker.js")
+    try:
+        yield process, _lines(process)
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+async def _start(
+    addresses: Any, env: dict[str, str], script: str = "client.js"
+) -> asyncio.subprocess.Process:
     common = Path(str(resources.files("google.rpc").joinpath("status.proto"))).parents[2]
     folders = [ROOT / "proto", common, HERE]
     return await asyncio.create_subprocess_exec(
-        *("node", str(HERE / "client.js"), ",".join(addresses), ",".join(map(str, folders))),
+        *("node", str(HERE / script), ",".join(addresses), ",".join(map(str, folders))),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         env=env | {"NODE_PATH": str(PACKAGES)},

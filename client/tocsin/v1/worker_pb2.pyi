@@ -719,7 +719,7 @@ class Assignments(_message.Message):
     """Counts the Assignments frames of this stream, from 1."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Assignments.Item]:
-        """Runs that are sent individually."""
+        """Runs that are sent individually. With those in `groups`, at most `Welcome.max_batch`."""
 
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___Assignments.Group]:
