@@ -168,6 +168,7 @@ def configuration_page() -> Iterator[str]:
 def python_page() -> Iterator[str]:
     yield "# Python API reference"
     yield NOTICE.format("the docstrings in client/tocsin")
+    yield "<!-- fmt:off -->"  # ruff has formatted the examples to the width of their docstrings
     yield from Page().render()
 
 
