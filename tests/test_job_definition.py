@@ -58,6 +58,7 @@ SAMPLES = {
         "catchup_limit": 11,
         "jitter": "74s",
         "max_runs": 12,
+        "keep_runs": 7,
         "must_succeed_within": "75s",
         "start_deadline": "76s",
         "max_concurrent_runs": 13,

@@ -466,6 +466,7 @@ class Job:
     finished: bool = False
     occurrence_run_count: int = 0
     description: str = ""
+    keep_runs: int = 0
     last_run: str = ""
     last_run_state: RunState | None = None
     last_run_time: datetime | None = None

@@ -6,9 +6,11 @@ import random
 
 import pytest
 
+from tests.core.test_edited_jobs import edit
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.model import Overlap, RunState, utc_name
+from tocsin_node.core.compat import required_schema
+from tocsin_node.core.model import JobSpec, Overlap, RunState, utc_name
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import retention
 from tocsin_node.core.store.results import ResultReader
@@ -246,3 +248,33 @@ def test_eviction_never_changes_a_result(seed, monkeypatch):
             h.evict_all()
         for found, wanted in zip(h.results(), expected, strict=True):
             assert found is wanted or (bounded and found is None)
+
+
+@pytest.mark.parametrize(("keep_runs", "kept"), [(0, 2), (1, 1), (5, 5)])
+def test_keep_runs_replaces_the_clusters_number(keep_runs, kept):
+    h = History(keep_runs=keep_runs)
+    h.occur(*[OK] * 8)
+    assert [run.name for run in h.runs()] == [h.name(number) for number in range(9 - kept, 9)]
+
+
+def test_keep_runs_does_not_exceed_the_clusters_total():
+    h = History(keep_runs=100)
+    h.limits(finished_runs=3)
+    h.occur(*[OK] * 8)
+    assert len(h.runs()) == 3
+
+
+def test_a_run_of_an_older_version_does_not_apply_its_smaller_keep_runs():
+    h = History(keep_runs=3)
+    h.occur(OK, OK, OK)
+    h.due()
+    edit(h, keep_runs=10)
+    h.end(h.name(4), OK)
+    assert len(h.runs()) == 4
+    edit(h, keep_runs=1)
+    h.occur(OK)
+    assert len(h.runs()) == 1
+
+
+def test_keep_runs_needs_schema_6():
+    assert required_schema(JobSpec("h", keep_runs=1)) == 6

@@ -55,7 +55,7 @@ DEFINITIONS_KEPT = 4_096  # that were written lately
 # What the definitions of many jobs have in common, but for what may be changed after it was given.
 _COMMON = (
     *("queue", "handler", "after", "content_type", "overlap_policy", "misfire_policy"),
-    *("catchup_limit", "max_runs", "max_concurrent_runs", "concurrency_key"),
+    *("catchup_limit", "max_runs", "keep_runs", "max_concurrent_runs", "concurrency_key"),
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
 )
@@ -195,6 +195,7 @@ def from_job(message: job_pb2.Job) -> Job:
         mark_time=optional_time(message, "mark_time"),
         active_run_count=message.active_run_count,
         max_runs=message.max_runs,
+        keep_runs=message.keep_runs,
         finished=message.finished,
         occurrence_run_count=message.occurrence_run_count,
         start_deadline=optional_duration(message, "start_deadline"),

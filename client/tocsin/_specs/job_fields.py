@@ -338,6 +338,13 @@ ATTRIBUTE_FIELDS = (
         default="no limit",
     ),
     Field(
+        "keep_runs",
+        Number(1, 10_000),
+        "Keep the records of the last N finished runs.",
+        attribute="keep_runs",
+        default="the cluster's limits.runs_per_job",
+    ),
+    Field(
         "must_succeed_within",
         DURATION,
         "Raise an alert if no run succeeds for this long.",

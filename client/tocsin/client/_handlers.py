@@ -49,6 +49,7 @@ class JobFields(TypedDict, total=False):
     jitter: timedelta | None
     must_succeed_within: timedelta | None
     max_runs: int
+    keep_runs: int
     start_deadline: timedelta | None
     max_concurrent_runs: int
     concurrency_key: str

@@ -58,6 +58,7 @@ DESCRIPTION_CHARS_MAX = 1_024
 LABELS_MAX = 32
 LABEL_CHARS_MAX = 63
 ERROR_KINDS_MAX = 32
+KEEP_RUNS_MAX = 10_000
 MAX_RUNS_MAX = 1_000_000_000
 CONCURRENT_MAX = 1_000_000
 START_DEADLINE_MS_MAX = 31 * DAY_MS
@@ -173,6 +174,7 @@ def job_spec(
         must_succeed_within_ms=_must_succeed_within(job, field, faults),
         exclusions=exclusions(job.exclusions, job.name, f"{field}.exclusions", faults),
         on_excluded=on_excluded(job.on_excluded, job.exclusions, f"{field}.on_excluded", faults),
+        keep_runs=_keep_runs(job.keep_runs, f"{field}.keep_runs", faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),
         start_deadline_ms=_start_deadline(job, field, faults),
         max_concurrent_runs=_concurrent(
@@ -416,6 +418,12 @@ def _priority(job: job_pb2.Job, field: str, faults: Violations) -> int:
     if not 0 <= job.priority <= 9:
         faults.expected(f"{field}.priority", job.priority, "0 (low) to 9 (high)")
     return job.priority
+
+
+def _keep_runs(value: int, field: str, faults: Violations) -> int:
+    if not 0 <= value <= KEEP_RUNS_MAX:
+        faults.expected(field, value, f"1 to {KEEP_RUNS_MAX}, or 0 for the cluster's default")
+    return value
 
 
 def _max_runs(value: int, field: str, faults: Violations) -> int:

@@ -56,6 +56,7 @@ TRAITS = {
     "calendars": Trait.NONE,
     "notify": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE,
     "description": Trait.NONE,
+    "keep_runs": Trait.NONE,
 }
 
 

@@ -281,6 +281,7 @@ class JobSpec(Record, frozen=True):
     calendars: tuple[int, ...] = ()  # the version of each of them that it was planned under
     notify: Notify | None = None  # it is a subscription; see notices.py
     description: Annotated[str, Since(5)] = ""
+    keep_runs: Annotated[int, Since(6)] = 0  # finished ones; 0: `Limits.runs_per_job`
 
 
 class AlertState(Record, frozen=True):

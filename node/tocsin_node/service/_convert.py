@@ -135,6 +135,7 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         labels=dict(spec.labels),
         description=spec.description,
         max_runs=spec.max_runs,
+        keep_runs=spec.keep_runs,
         max_concurrent_runs=spec.max_concurrent_runs,
         concurrency_key=spec.concurrency_key,
         max_concurrent_per_key=spec.max_concurrent_per_key,

@@ -148,6 +148,7 @@ def _print_job(job: Job) -> None:
             ("jitter", shown_duration(job.jitter)),
             *_limit_fields(job),
             *_watch_fields(job),
+            ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
             ("labels", _shown_labels(job)),
             ("uid, etag", f"{job.uid}, {job.etag}"),

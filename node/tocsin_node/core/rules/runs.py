@@ -489,7 +489,7 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         notifications.run_ended(state, run)
     if own.watched:
         alerts.set_back(state, run)
-    if len(own.done) + len(own.failed) > state.limits.runs_per_job:
+    if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:
         drop_if_gone(state, run.job)

@@ -50,7 +50,7 @@ def retain(state: State, own: RunIndex) -> None:
 
     What the entry may not drop any more goes when the job's next run ends.
     """
-    most = state.limits.runs_per_job
+    most = state.jobs[own.name].template.keep_runs or state.limits.runs_per_job
     while len(own.done) + len(own.failed) > most and state.run_drops_left > 0:
         names = own.done or own.failed
         if len(own.done) == 1 and own.failed and state.schema >= 5:
