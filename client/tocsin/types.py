@@ -405,6 +405,7 @@ class Job:
         finished: Output only. Its schedules have all ended, or it has reached `max_runs`.
         occurrence_run_count: Output only. The number of occurrences that ran or were covered.
         description: What the job is for. At most 1,024 characters.
+        keep_runs: The number of finished runs to keep, up to 10,000. 0 for the cluster's default.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that
             finished last.
         payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
@@ -910,6 +911,19 @@ class AuditFault:
 
 
 @dataclass(frozen=True, kw_only=True)
+class OccurrenceResult:
+    """How one occurrence ended.
+
+    Attributes:
+        time: The nominal time.
+        result: The final state of the run that decided it.
+    """
+
+    time: datetime
+    result: RunState
+
+
+@dataclass(frozen=True, kw_only=True)
 class JobAudit:
     """The result of auditing one job.
 
@@ -921,6 +935,12 @@ class JobAudit:
         fault_count: The number of differences found.
         faults: The differences, oldest first. A long list is truncated.
         not_cross_checked: Cron expressions that were not fully compared with croniter, and why.
+        succeeded_count: Nominal times that succeeded, including those whose runs were evicted. A
+            coalesced time counts as its covering run does.
+        failed_count: Nominal times that failed.
+        cancelled_count: Nominal times that were cancelled.
+        unknown_result_count: Nominal times that ran, but whose result is no longer known.
+        unsuccessful: The first times that failed or were cancelled, oldest first.
     """
 
     name: str
@@ -930,6 +950,11 @@ class JobAudit:
     fault_count: int
     faults: Sequence[AuditFault]
     not_cross_checked: Sequence[str] = ()
+    succeeded_count: int = 0
+    failed_count: int = 0
+    cancelled_count: int = 0
+    unknown_result_count: int = 0
+    unsuccessful: Sequence[OccurrenceResult] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -952,6 +977,9 @@ class Explanation:
         is_nominal: It is a nominal time of the job version that applied then.
         outcome: The outcome in the ledger. UNKNOWN if there is none.
         run: The run that executes or covers it, or empty.
+        result: The state of the occurrence's latest run, also after that run was evicted. None if
+            it has not run, or its result is no longer known.
+        run_evicted: The record of `run` is no longer kept.
         steps: The events that led to the outcome, in log order.
     """
 
@@ -960,6 +988,8 @@ class Explanation:
     outcome: OccurrenceOutcome
     run: str
     steps: Sequence[ExplanationStep]
+    result: RunState | None = None
+    run_evicted: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

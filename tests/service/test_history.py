@@ -1,101 +1,104 @@
-"""AuditJobs and ExplainOccurrence over a real channel, on a cluster of one node."""
+"""Results of evicted runs, as the audit, the explanation and the timeline show them."""
 
-from __future__ import annotations
+import asyncio
+import contextlib
+import json
+from datetime import UTC, datetime
+from unittest import mock
 
 import pytest
-from google.protobuf.duration_pb2 import Duration
-from google.protobuf.timestamp_pb2 import Timestamp
+from click.testing import CliRunner
 
-from tests.support.api import Stubs, create, refusal
-from tocsin.v1 import job_pb2
-from tocsin_node.service.jobs import _history
-
-
-def every(seconds: int) -> job_pb2.Schedule:
-    return job_pb2.Schedule(every=Duration(seconds=seconds))
-
-
-def an_hour_ago(more_s: int = 0) -> Timestamp:
-    at = Timestamp()
-    at.GetCurrentTime()
-    return Timestamp(seconds=at.seconds - 3600 + more_s)
+from tests.service.test_overview import ask
+from tocsin import Cron, Job, Permanent, RunState, Worker
+from tocsin.cli import cli as main
+from tocsin.cli._options import Settings
+from tocsin.errors import InvalidArgument
+from tocsin.testing import Cluster
+from tocsin.v1 import run_pb2
 
 
-async def audits(stubs: Stubs, **terms: object) -> list[job_pb2.JobAudit]:
-    """On all pages."""
-    found: list[job_pb2.JobAudit] = []
-    token = ""
-    while True:
-        request = job_pb2.AuditJobsRequest(page_token=token, **terms)  # type: ignore[arg-type]
-        answer = await stubs.jobs.AuditJobs(request)
-        found += answer.audits
-        token = answer.next_page_token
-        if not token:
-            return found
+def minute(number):
+    return datetime(2027, 1, 1, 0, number, tzinfo=UTC)
 
 
-async def test_all_jobs_of_a_namespace_are_audited(one: Stubs) -> None:
-    await create(one, "a/one", schedules=[every(3600)])
-    await create(one, "a/two")
-    await create(one, "b/three")
-    found = await audits(one, parent="a")
-    assert [(each.name, each.fault_count) for each in found] == [("a/one", 0), ("a/two", 0)]
-    assert [each.name for each in await audits(one)] == ["a/one", "a/two", "b/three"]
-    assert [each.name for each in await audits(one, parent="b/three")] == ["b/three"]
+async def cli(cluster, *arguments):
+    def invoke():
+        with mock.patch.object(Settings, "client", side_effect=cluster.sync_client):
+            return CliRunner().invoke(main, arguments, catch_exceptions=False)
+
+    return await asyncio.to_thread(invoke)
 
 
-async def test_past_times_are_counted_and_cut_into_pages(
-    one: Stubs, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ats = [job_pb2.Schedule(at=an_hour_ago(n)) for n in range(5)]
-    for name in ("p/one", "p/two"):
-        await create(one, name, schedules=ats)
-    monkeypatch.setattr(_history, "AUDIT_PAGE_OCCURRENCES", 3)
-    found = await audits(one, parent="p")
-    assert [(each.name, each.occurrence_count) for each in found] == [
-        ("p/one", 3),
-        ("p/one", 2),
-        ("p/two", 1),
-        ("p/two", 3),
-        ("p/two", 1),
+@contextlib.asynccontextmanager
+async def minutely(nodes=1):
+    """Handler `h` fails at the nominal times in `cluster.failing`."""
+    async with Cluster.embedded(nodes, now="2027-01-01T00:00:10Z") as cluster:
+        worker, cluster.failing = Worker(), set()
+
+        @worker.handler("h")
+        async def handle(ctx):
+            if ctx.nominal_time in cluster.failing:
+                raise Permanent("no")
+
+        await cluster.serve(worker)
+        yield cluster
+
+
+async def create(cluster, name, **fields):
+    job = Job(name=name, handler="h", schedules=[Cron("* * * * *")], **fields)
+    await cluster.client.apply_job(job)
+
+
+@pytest.fixture
+async def evicted():
+    """Of five minutes, the second failed, and only the fifth still has its run."""
+    async with minutely() as cluster:
+        cluster.failing.add(minute(2))
+        await create(cluster, "a/j", keep_runs=1)
+        await cluster.advance("5m")
+        assert [run.nominal_time for run in await cluster.runs("a/j")] == [minute(5)]
+        yield cluster
+
+
+async def test_the_api_has_the_results_of_evicted_runs(evicted):
+    (audit,) = await evicted.client.audit_jobs("a/j")
+    assert (audit.succeeded_count, audit.failed_count, audit.unknown_result_count) == (4, 1, 0)
+    assert [(each.time, each.result) for each in audit.unsuccessful] == [(minute(2), "FAILED")]
+    stories = [(await evicted.client.explain("a/j", minute(at)))[0] for at in (1, 2, 5, 6)]
+    assert [(story.result, story.run_evicted) for story in stories] == [
+        (RunState.SUCCEEDED, True),
+        (RunState.FAILED, True),
+        (RunState.SUCCEEDED, False),
+        (None, False),
     ]
-    assert sum(each.fault_count for each in found) == 0
+    timeline = await ask(evicted, "GetTimeline", name="a/j")
+    ok, failed = run_pb2.RUN_STATE_SUCCEEDED, run_pb2.RUN_STATE_FAILED
+    assert [entry.result for entry in timeline.entries] == [ok, ok, ok, failed, ok]
 
 
-async def test_an_audit_of_no_job_is_refused(one: Stubs) -> None:
-    refused = await refusal(one.jobs.AuditJobs(job_pb2.AuditJobsRequest(parent="a/none")))
-    assert refused.reason == "JOB_NOT_FOUND"
+async def test_a_backfill_again_repairs_an_evicted_failure(evicted):
+    evicted.failing.clear()
+    await evicted.client.backfill("a/j", minute(2), minute(2), again=True)
+    await evicted.advance("2m")
+    (audit,) = await evicted.client.audit_jobs("a/j")
+    assert (audit.succeeded_count, audit.failed_count, audit.fault_count) == (7, 0, 0)
 
 
-async def test_an_occurrence_is_explained(one: Stubs) -> None:
-    at = an_hour_ago()
-    created = await create(one, schedules=[job_pb2.Schedule(at=at)])
-    request = job_pb2.ExplainOccurrenceRequest(name=created.name, time=at)
-    answer = await one.jobs.ExplainOccurrence(request)
-    (story,) = answer.explanations
-    assert story.is_nominal
-    assert story.outcome == job_pb2.OCCURRENCE_OUTCOME_RUN
-    assert story.run == f"default/report/{at.ToDatetime():%Y%m%dT%H%M%SZ}"
-    assert [step.kind for step in story.steps] == ["term", "version", "decision", "run", "wait"]
-    assert "no worker offers handler" in story.steps[-1].text
+async def test_the_commands_show_the_results_of_evicted_runs(evicted):
+    audit = await cli(evicted, "job", "audit", "a/j")
+    header, row, failure = audit.stdout.splitlines()
+    assert header.split()[-3:] == ["SUCCEEDED", "FAILED", "CANCELLED"]
+    assert (audit.exit_code, row.split()[-3:]) == (0, ["4", "1", "0"])
+    assert failure == "2027-01-01 00:02:00Z: FAILED"
+    by_run = await cli(evicted, "job", "explain", "a/j/20270101T000200Z")
+    assert "the ledger keeps its result: FAILED" in by_run.stdout
+    as_json = await cli(evicted, "job", "explain", "a/j", "2027-01-01T00:02:00Z", "-o", "json")
+    assert json.loads(as_json.stdout)[0]["result"] == "RUN_STATE_FAILED"
 
 
-async def test_a_local_time_is_read_on_the_jobs_own_clock(one: Stubs) -> None:
-    cron = job_pb2.Schedule(cron="30 2 * * *", time_zone="America/New_York")
-    created = await create(one, schedules=[cron])
-    request = job_pb2.ExplainOccurrenceRequest(name=created.name, local_time="2099-03-08T02:30")
-    (story,) = (await one.jobs.ExplainOccurrence(request)).explanations
-    assert story.steps[0].kind == "clock-change"
-    assert story.time.ToJsonString() == "2099-03-08T07:00:00Z"
-
-
-async def test_an_explanation_needs_one_time(one: Stubs) -> None:
-    created = await create(one)
-    for request in (
-        job_pb2.ExplainOccurrenceRequest(name=created.name),
-        job_pb2.ExplainOccurrenceRequest(name=created.name, local_time="half past two"),
-        job_pb2.ExplainOccurrenceRequest(
-            name=created.name, local_time="2027-03-14T02:30", time=Timestamp(seconds=1)
-        ),
-    ):
-        assert (await refusal(one.jobs.ExplainOccurrence(request))).reason == "FIELD_INVALID"
+@pytest.mark.parametrize("keep_runs", [-1, 10_001])
+async def test_keep_runs_is_bounded(keep_runs):
+    async with minutely() as cluster:
+        with pytest.raises(InvalidArgument, match=r"keep_runs.*1 to 10000"):
+            await create(cluster, "a/j", keep_runs=keep_runs)

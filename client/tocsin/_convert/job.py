@@ -42,6 +42,7 @@ from tocsin.types import (
     Notify,
     OccurrenceOutcome,
     OccurrenceRange,
+    OccurrenceResult,
     OverlapPolicy,
     Preview,
     RetryPolicy,
@@ -388,6 +389,17 @@ def from_audit(message: job_pb2.JobAudit) -> JobAudit:
         occurrence_count=message.occurrence_count,
         fault_count=message.fault_count,
         not_cross_checked=tuple(message.not_cross_checked),
+        succeeded_count=message.succeeded_count,
+        failed_count=message.failed_count,
+        cancelled_count=message.cancelled_count,
+        unknown_result_count=message.unknown_result_count,
+        unsuccessful=tuple(
+            OccurrenceResult(
+                time=from_timestamp(each.time),
+                result=from_enum(run_pb2.RunState, each.result, RunState),
+            )
+            for each in message.unsuccessful
+        ),
         faults=tuple(
             AuditFault(
                 kind=from_enum(job_pb2.AuditFaultKind, fault.kind, AuditFaultKind),
@@ -407,6 +419,8 @@ def from_explanation(message: job_pb2.Explanation) -> Explanation:
         is_nominal=message.is_nominal,
         outcome=from_enum(job_pb2.OccurrenceOutcome, message.outcome, OccurrenceOutcome),
         run=message.run,
+        result=from_enum(run_pb2.RunState, message.result, RunState) if message.result else None,
+        run_evicted=message.run_evicted,
         steps=tuple(
             ExplanationStep(
                 kind=step.kind,

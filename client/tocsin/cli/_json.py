@@ -57,6 +57,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Member: cluster_pb2.Member,
     types.Notify: job_pb2.Notify,
     types.OccurrenceRange: job_pb2.OccurrenceRange,
+    types.OccurrenceResult: job_pb2.OccurrenceResult,
     types.Preview: job_pb2.PreviewFireTimesResponse,
     types.ProcessExit: run_pb2.ProcessExit,
     types.TzdataMember: cluster_pb2.TzdataMember,

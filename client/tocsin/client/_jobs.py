@@ -661,6 +661,11 @@ def _joined(before: JobAudit, part: JobAudit) -> JobAudit:
         occurrence_count=before.occurrence_count + part.occurrence_count,
         fault_count=before.fault_count + part.fault_count,
         faults=(*before.faults, *part.faults),
+        succeeded_count=before.succeeded_count + part.succeeded_count,
+        failed_count=before.failed_count + part.failed_count,
+        cancelled_count=before.cancelled_count + part.cancelled_count,
+        unknown_result_count=before.unknown_result_count + part.unknown_result_count,
+        unsuccessful=(*before.unsuccessful, *part.unsuccessful),
         not_cross_checked=tuple(
             dict.fromkeys([*before.not_cross_checked, *part.not_cross_checked])
         ),

@@ -343,6 +343,7 @@ class Job(_message.Message):
     LAST_RUN_STATE_FIELD_NUMBER: _builtins.int
     LAST_RUN_TIME_FIELD_NUMBER: _builtins.int
     PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
+    KEEP_RUNS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -423,6 +424,10 @@ class Job(_message.Message):
     payload_hidden: _builtins.bool
     """Output only. `payload` was removed because the caller is only a viewer. Writes reject a job
     with this field set.
+    """
+    keep_runs: _builtins.int
+    """The number of finished runs to keep, 1 to 10,000. The cluster's `limits.run_retention` and
+    `limits.finished_runs` still apply. Default: `limits.runs_per_job`.
     """
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
@@ -579,10 +584,11 @@ class Job(_message.Message):
         last_run_state: _run_pb2.RunState.ValueType = ...,
         last_run_time: _timestamp_pb2.Timestamp | None = ...,
         payload_hidden: _builtins.bool = ...,
+        keep_runs: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1584,12 +1590,27 @@ class JobAudit(_message.Message):
     FAULT_COUNT_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
     NOT_CROSS_CHECKED_FIELD_NUMBER: _builtins.int
+    SUCCEEDED_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_COUNT_FIELD_NUMBER: _builtins.int
+    CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
+    UNKNOWN_RESULT_COUNT_FIELD_NUMBER: _builtins.int
+    UNSUCCESSFUL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The job's name."""
     occurrence_count: _builtins.int
     """The number of nominal times that the schedule has in this period."""
     fault_count: _builtins.int
     """The number of differences found. `faults` holds the first 1,000."""
+    succeeded_count: _builtins.int
+    """How many nominal times in the period succeeded, including those whose runs were evicted. A
+    coalesced time counts as its covering run does.
+    """
+    failed_count: _builtins.int
+    """How many failed."""
+    cancelled_count: _builtins.int
+    """How many were cancelled."""
+    unknown_result_count: _builtins.int
+    """How many ran, but have a result that is no longer known."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The start of the audited period, exclusive."""
@@ -1606,6 +1627,10 @@ class JobAudit(_message.Message):
     def not_cross_checked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Cron expressions that were not fully compared with croniter, each with the reason."""
 
+    @_builtins.property
+    def unsuccessful(self) -> _containers.RepeatedCompositeFieldContainer[Global___OccurrenceResult]:
+        """The first 1,000 times that failed or were cancelled, oldest first."""
+
     def __init__(
         self,
         *,
@@ -1616,14 +1641,47 @@ class JobAudit(_message.Message):
         fault_count: _builtins.int = ...,
         faults: _abc.Iterable[Global___AuditFault] | None = ...,
         not_cross_checked: _abc.Iterable[_builtins.str] | None = ...,
+        succeeded_count: _builtins.int = ...,
+        failed_count: _builtins.int = ...,
+        cancelled_count: _builtins.int = ...,
+        unknown_result_count: _builtins.int = ...,
+        unsuccessful: _abc.Iterable[Global___OccurrenceResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "through_time", b"through_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "name", b"name", "not_cross_checked", b"not_cross_checked", "occurrence_count", b"occurrence_count", "through_time", b"through_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "name", b"name", "not_cross_checked", b"not_cross_checked", "occurrence_count", b"occurrence_count", "succeeded_count", b"succeeded_count", "through_time", b"through_time", "unknown_result_count", b"unknown_result_count", "unsuccessful", b"unsuccessful"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___JobAudit: _TypeAlias = JobAudit  # noqa: Y015
+
+@_typing.final
+class OccurrenceResult(_message.Message):
+    """How one occurrence ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    result: _run_pb2.RunState.ValueType
+    """The final state of the run that decided it."""
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """The nominal time."""
+
+    def __init__(
+        self,
+        *,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        result: _run_pb2.RunState.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["result", b"result", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OccurrenceResult: _TypeAlias = OccurrenceResult  # noqa: Y015
 
 @_typing.final
 class AuditFault(_message.Message):
@@ -1736,12 +1794,20 @@ class Explanation(_message.Message):
     OUTCOME_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     STEPS_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    RUN_EVICTED_FIELD_NUMBER: _builtins.int
     is_nominal: _builtins.bool
     """It is a nominal time of the job version that applied then."""
     outcome: Global___OccurrenceOutcome.ValueType
     """The outcome in the ledger. Unspecified if there is none."""
     run: _builtins.str
     """The run that executes or covers it. Empty if there is none."""
+    result: _run_pb2.RunState.ValueType
+    """The state of the occurrence's latest run, also after that run was evicted. A backfill or retry
+    replaces it. Unspecified if the occurrence has not run, or its result is no longer known.
+    """
+    run_evicted: _builtins.bool
+    """The record of `run` was evicted, so GetRun does not find it."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The instant that is explained."""
@@ -1758,10 +1824,12 @@ class Explanation(_message.Message):
         outcome: Global___OccurrenceOutcome.ValueType = ...,
         run: _builtins.str = ...,
         steps: _abc.Iterable[Global___ExplanationStep] | None = ...,
+        result: _run_pb2.RunState.ValueType = ...,
+        run_evicted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_nominal", b"is_nominal", "outcome", b"outcome", "run", b"run", "steps", b"steps", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_nominal", b"is_nominal", "outcome", b"outcome", "result", b"result", "run", b"run", "run_evicted", b"run_evicted", "steps", b"steps", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

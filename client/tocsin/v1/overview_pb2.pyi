@@ -608,6 +608,9 @@ class GetTimelineResponse(_message.Message):
 
         RANGE_FIELD_NUMBER: _builtins.int
         RUN_FIELD_NUMBER: _builtins.int
+        RESULT_FIELD_NUMBER: _builtins.int
+        result: _run_pb2.RunState.ValueType
+        """For a single occurrence, as `Explanation.result`."""
         @_builtins.property
         def range(self) -> _job_pb2.OccurrenceRange:
             """Its nominal times and their outcome."""
@@ -621,10 +624,11 @@ class GetTimelineResponse(_message.Message):
             *,
             range: _job_pb2.OccurrenceRange | None = ...,
             run: Global___RunSummary | None = ...,
+            result: _run_pb2.RunState.ValueType = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["range", b"range", "run", b"run"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["range", b"range", "run", b"run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["range", b"range", "result", b"result", "run", b"run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

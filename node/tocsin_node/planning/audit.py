@@ -9,7 +9,8 @@ the clock, and to look at the state while it works: it is given copies, since th
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
 
@@ -21,6 +22,7 @@ from tocsin_node.core.model import (
     OnExcluded,
     Outcome,
     Range,
+    RunState,
     Span,
     utc_name,
 )
@@ -30,6 +32,8 @@ from tocsin_node.planning import planner
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import Exclusion, exclusion_of
 
+_RAN = (Outcome.RUN, Outcome.COALESCED)
+_UNSUCCESSFUL = (RunState.FAILED, RunState.CANCELLED)
 _PASSED_OVER = ("pause", "max_runs")
 FAULTS_MAX = 1_000  # that are described; all are counted
 
@@ -65,6 +69,14 @@ class Audit:
     fault_count: int = 0
     faults: list[Fault] = field(default_factory=list)  # the first `FAULTS_MAX`
     not_cross_checked: list[str] = field(default_factory=list)
+    results: Counter[RunState | None] = field(default_factory=Counter)  # None: no longer known
+    unsuccessful: list[tuple[int, RunState]] = field(default_factory=list)  # the first `FAULTS_MAX`
+
+    def add_result(self, time_ms: int, outcome: Outcome, result: RunState | None) -> None:
+        if result is not None or outcome in _RAN:
+            self.results[result] += 1
+        if result is not None and result in _UNSUCCESSFUL and len(self.unsuccessful) < FAULTS_MAX:
+            self.unsuccessful.append((time_ms, result))
 
     def add(self, kind: FaultKind, from_ms: int, to_ms: int, count: int, message: str) -> None:
         self.fault_count += 1
@@ -112,13 +124,19 @@ def span_of(book: Book, time_ms: int) -> Span | None:
 
 
 def audit(
-    book: Book, *, after_ms: int | None = None, until_ms: int | None = None, most: int | None = None
+    book: Book,
+    *,
+    after_ms: int | None = None,
+    until_ms: int | None = None,
+    most: int | None = None,
+    result_at: Callable[[int], RunState | None] | None = None,
 ) -> Iterator[Audit]:
     """Compares the nominal times in (after_ms, until_ms], as far as the book goes.
 
     Args:
         after_ms, until_ms: None: from the floor, to the mark.
         most: end after about this many nominal times; `through_ms` then says how far it came.
+        result_at: gives the result of a nominal time; without it, results are not counted.
 
     Yields:
         The same Audit after each nominal time and each range, so that the caller can give way; it
@@ -139,7 +157,11 @@ def audit(
         yield from _hole(found, times, before_ms=kept.from_ms)
         if kept.from_ms > found.through_ms:
             break
-        yield from _compare(found, times, kept)
+        compared = yield from _compare(found, times, kept)
+        if result_at is not None:
+            for time_ms, _ in compared:
+                found.add_result(time_ms, kept.outcome, result_at(time_ms))
+                yield found
         last_to_ms = max(last_to_ms, kept.to_ms)
     yield from _hole(found, times, before_ms=found.through_ms + 1)
 
@@ -153,8 +175,10 @@ def _hole(found: Audit, times: _Times, *, before_ms: int) -> Iterator[Audit]:
         found.add(FaultKind.HOLE, first_ms, taken[-1][0], count, message)
 
 
-def _compare(found: Audit, times: _Times, kept: Range) -> Iterator[Audit]:
-    """Takes the nominal times inside a range and says how it differs from them.
+def _compare(
+    found: Audit, times: _Times, kept: Range
+) -> Generator[Audit, None, list[tuple[int, int]]]:
+    """Takes and returns the nominal times inside a range, and reports how it differs from them.
 
     A range that reaches beyond what is compared is held to nothing outside of it.
     """
@@ -181,6 +205,7 @@ def _compare(found: Audit, times: _Times, kept: Range) -> Iterator[Audit]:
     if whole and not least <= kept.count <= count:
         message = f"{name} records {kept.count} nominal times but contains {count}"
         found.add(FaultKind.COUNT, kept.from_ms, kept.to_ms, count, message)
+    return taken
 
 
 def _take(

@@ -7,7 +7,7 @@ of the log. Refuses to decide, to change anything, and to guess: what is no long
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
 from tocsin_node.planning.audit import Book, open_book, span_of
@@ -87,6 +88,7 @@ class Story:
         nominal_ms: the nominal time that the steps are about; None if the instant is none.
         outcome: what the ledger says of it; None while there is nothing.
         run: name of the run that executes or covers it, or "".
+        result: see `ResultReader.at`.
     """
 
     time_ms: int
@@ -94,6 +96,8 @@ class Story:
     outcome: Outcome | None
     run: str
     steps: tuple[Step, ...]
+    result: RunState | None = None
+    run_evicted: bool = False
 
 
 def instants_of(job: Job, local: datetime) -> tuple[list[int], Step | None]:
@@ -163,7 +167,7 @@ def explain(
     span = span_of(book, time_ms)
     assert span is not None, f"{name}: no version governs {time_ms}, between its floor and its mark"
     steps = [_version_step(book, span)]
-    found = _range_at(book, time_ms)
+    found = state.ledger[name].range_at(time_ms)
     if not _is_nominal(book, span, time_ms):
         steps += _no_occurrence(book, span, time_ms)
         return Story(time_ms, None, None, "", tuple(steps))
@@ -178,12 +182,11 @@ def explain(
     run = state.runs.get(run_name)
     steps.append(_decision_step(found, time_ms, run))
     if run is not None:
-        steps += _life(state, run, waits_for)
-    elif run_name:
-        text = f"the record of run {run_name} is no longer kept; only its ledger entry remains"
-        steps.append(Step("none", text))
-    told = sorted(steps, key=lambda step: step.index) if run is not None else steps
-    return Story(time_ms, time_ms, found.outcome, run_name, tuple(told))
+        steps = sorted([*steps, *_life(state, run, waits_for)], key=lambda step: step.index)
+    result = ResultReader(state, job).at(time_ms)
+    steps += _result_steps(run_name, run, result)
+    evicted = bool(run_name) and run is None
+    return Story(time_ms, time_ms, found.outcome, run_name, tuple(steps), result, evicted)
 
 
 # -- what governed it ------------------------------------------------------------------------------
@@ -306,13 +309,6 @@ def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: 
 # -- what was decided ------------------------------------------------------------------------------
 
 
-def _range_at(book: Book, time_ms: int) -> Range | None:
-    at = bisect_left(book.ranges, time_ms, key=lambda one: one.to_ms)
-    if at == len(book.ranges) or book.ranges[at].from_ms > time_ms:
-        return None
-    return book.ranges[at]
-
-
 def _run_of(state: State, job: Job, found: Range, time_ms: int) -> str:
     own = f"{job.name}/{utc_name(time_ms)}"
     if found.outcome is Outcome.RUN or (found.outcome is Outcome.SKIPPED and own in state.runs):
@@ -367,6 +363,23 @@ def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[S
         why = waits_for(run) or run.reason
         yield Step("wait", f"the run {state_words}" + (f": {why}" if why else ""), run.revision)
     yield from _terms(state, run.create_index, run.end_index if over else state.index)
+
+
+def _result_steps(run_name: str, run: Run | None, result: RunState | None) -> Iterator[Step]:
+    """What the ledger adds to the record of the run, or knows in its place."""
+    if run is None and run_name:
+        yield Step("none", f"the record of run {run_name} is no longer kept")
+    if result is None:
+        if run is None and run_name:
+            yield Step("none", "its result is no longer known")
+    elif run is not None and result is run.state:
+        return
+    elif result not in FINAL_STATES:
+        yield Step("wait", f"a backfill is running it again; that run is {result}")
+    elif run is None and run_name:
+        yield Step("end", f"the ledger keeps its result: {result}")
+    else:
+        yield Step("end", f"a backfill ran it again and ended as {result}")
 
 
 def _attempt_steps(attempt: Attempt) -> Iterator[Step]:

@@ -5,6 +5,7 @@ What is compared and told is the cluster's; this module only reads and prints.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -32,8 +33,10 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 FAULT_EXIT_CODE = 4
+UNSUCCESSFUL_SHOWN = 20
 
 _JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # of a namespace; a run may be named so as well
+_SCHEDULED_RUN = re.compile(r".+/[0-9]{8}T[0-9]{6}Z")
 
 
 @click.command(short_help="Check for lost or duplicated occurrences.")
@@ -61,6 +64,7 @@ def audit(
     NAME is an existing job, or a namespace with a trailing slash. Without it, all jobs are audited.
     Each occurrence is checked against the job version in effect at the time. Exits with 4 if an
     outcome is missing, duplicated or unexpected, or if croniter computes different local times.
+    Also counts the results, including those of evicted runs. A failed run is not a fault.
 
     \b
     Examples:
@@ -87,6 +91,9 @@ def audit(
             Column("UP TO", lambda item: shown_instant(item.through_time)),
             Column("TIMES", lambda item: str(item.occurrence_count), right=True),
             Column("FAULTS", lambda item: str(item.fault_count), right=True),
+            Column("SUCCEEDED", lambda item: str(item.succeeded_count), right=True),
+            Column("FAILED", lambda item: str(item.failed_count), right=True),
+            Column("CANCELLED", lambda item: str(item.cancelled_count), right=True),
         ],
         to_json=as_json,
         name=lambda item: item.name,
@@ -95,6 +102,10 @@ def audit(
     for item in audits:
         for reason in item.not_cross_checked:
             _output.note(f"{item.name}: not cross-checked: {reason}")
+        if item.unknown_result_count:
+            _output.note(f"{item.name}: results no longer known: {item.unknown_result_count}")
+    if len(audits) == 1 and settings.output in ("table", "wide"):
+        _print_unsuccessful(audits[0])
     faults = sum(item.fault_count for item in audits)
     if not faults:
         return
@@ -103,6 +114,14 @@ def audit(
             _print_faults(item)
     _output.note(f"{faults} faults: the ledger does not match the schedules")
     ctx.exit(FAULT_EXIT_CODE)
+
+
+def _print_unsuccessful(item: JobAudit) -> None:
+    shown = item.unsuccessful[:UNSUCCESSFUL_SHOWN]
+    for each in shown:
+        click.echo(f"{shown_instant(each.time)}: {each.result}")
+    if more := item.failed_count + item.cancelled_count - len(shown):
+        _output.note(f"and {more} more; use --from to see later ones")
 
 
 def _print_faults(item: JobAudit) -> None:
@@ -145,6 +164,8 @@ def explain(settings: Settings, /, *, name: str, time: datetime | None, stale: b
             found = [_story_of(run)]
         elif run is not None and run.nominal_time is not None:
             found = client.explain(run.job, run.nominal_time, stale_ok=stale)
+        elif time is None and _SCHEDULED_RUN.fullmatch(name):
+            found = _evicted_story(client, name, stale=stale)
         else:
             if time is None:
                 ranges = client.list_occurrences(name, stale_ok=stale)
@@ -176,9 +197,19 @@ def _run_named(client: Client, name: str, *, stale: bool) -> Run | None:
     except InvalidArgument:
         return None  # NAMESPACE/JOB then
     except NotFound:
-        if _JOB.fullmatch(name):
+        if _JOB.fullmatch(name) or _SCHEDULED_RUN.fullmatch(name):
             return None
         raise
+
+
+def _evicted_story(client: Client, name: str, *, stale: bool) -> list[Explanation]:
+    """What the ledger knows of a scheduled run. Raises NotFound if there never was such a run."""
+    job, _, time = name.rpartition("/")
+    with contextlib.suppress(ValueError, InvalidArgument, NotFound):
+        found = client.explain(job, datetime.fromisoformat(time), stale_ok=stale)
+        if any(story.run_evicted and story.run.endswith(name) for story in found):
+            return found
+    raise NotFound(f"no run {name}", reason="RUN_NOT_FOUND")
 
 
 def _story_of(run: Run) -> Explanation:

@@ -14,6 +14,8 @@ from datetime import datetime
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Parent, Violations
 from tocsin_node.admission.enums import to_proto
+from tocsin_node.core.model import RunState
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.audit import Audit, FaultKind, audit, open_book
 from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
@@ -69,14 +71,16 @@ async def audit_page(
             return found, (_BEGINNING_MS if begin_ms is None else begin_ms, name)
         book = open_book(state, name)
         end_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
-        result = await _audited(
-            audit(book, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1)), pace
+        result_at = ResultReader(state, book.job).at
+        steps = audit(
+            book, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1), result_at=result_at
         )
+        result = await _audited(steps, pace)
         if windows := windows_of(book, result):
             loop = asyncio.get_running_loop()
             steps_left -= await loop.run_in_executor(_cross_checker, cross_check, windows, result)
         left -= result.occurrence_count
-        faults_left -= len(result.faults)
+        faults_left -= len(result.faults) + len(result.unsuccessful)
         found.append(_audit(name, result))
         if result.through_ms < end_ms:
             return found, (result.through_ms, name)
@@ -97,7 +101,13 @@ def _audit(name: str, found: Audit) -> job_pb2.JobAudit:
         occurrence_count=found.occurrence_count,
         fault_count=found.fault_count,
         not_cross_checked=found.not_cross_checked,
+        succeeded_count=found.results[RunState.SUCCEEDED],
+        failed_count=found.results[RunState.FAILED],
+        cancelled_count=found.results[RunState.CANCELLED],
+        unknown_result_count=found.results[None],
     )
+    for time_ms, result in found.unsuccessful:
+        _convert.put_time(proto.unsuccessful.add(result=_convert.RUN_STATE[result]).time, time_ms)
     _convert.put_time(proto.from_time, found.after_ms)
     _convert.put_time(proto.through_time, found.through_ms)
     for fault in found.faults:
@@ -119,7 +129,11 @@ def local_time(text: str, field: str, faults: Violations) -> datetime | None:
 
 
 def explanation(story: Story) -> job_pb2.Explanation:
-    proto = job_pb2.Explanation(is_nominal=story.nominal_ms is not None, run=story.run)
+    proto = job_pb2.Explanation(
+        is_nominal=story.nominal_ms is not None, run=story.run, run_evicted=story.run_evicted
+    )
+    if story.result is not None:
+        proto.result = _convert.RUN_STATE[story.result]
     if story.outcome is not None:
         proto.outcome = _convert.OUTCOME[story.outcome]
     _convert.put_time(proto.time, story.time_ms)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from tocsin.v1.overview_pb2 import GetTimelineResponse
 from tocsin_node.core.model import Job, Outcome, utc_name
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.planner import latest_time
 from tocsin_node.service import _convert
@@ -22,6 +23,7 @@ def entries(
     """Newest first. The ledger is read at the first step, so the caller may pause after that."""
     ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
     specs = {each.version: state.definition(job.name, each.version) for each in ranges}
+    results = ResultReader(state, job)
     for stored in reversed(ranges):
         if stored.outcome is not Outcome.RUN and stored.count > EXPANDED_MAX:
             yield GetTimelineResponse.Entry(range=_convert.occurrences(stored))
@@ -41,4 +43,7 @@ def entries(
             single = replace(stored, from_ms=time_ms, to_ms=time_ms, count=1)
             run = state.runs.get(f"{job.name}/{utc_name(time_ms)}")
             summary = run_summary(run, now_ms) if run and stored.outcome is Outcome.RUN else None
-            yield GetTimelineResponse.Entry(range=_convert.occurrences(single), run=summary)
+            entry = GetTimelineResponse.Entry(range=_convert.occurrences(single), run=summary)
+            if (result := results.at(time_ms)) is not None:
+                entry.result = _convert.RUN_STATE[result]
+            yield entry
