@@ -95,8 +95,8 @@ MUTATIONS = (
     Mutation(
         "any number of events wait",
         notifications._has_room,
-        "unfinished < WAITING_MAX",
-        "True",
+        "unfinished >= WAITING_MAX",
+        "False",
         seeds(play_told, SEEDS),
     ),
     Mutation(
@@ -162,8 +162,8 @@ MUTATIONS = (
     # -- requests
     Mutation(
         "a request is forgotten without the floor",
-        Requests.remember,
-        "max(self.floor_ms, first.time_ms)",
+        Requests._drop,
+        "request.time_ms",
         "0",
     ),
     # -- dependants and checkpoints
@@ -475,8 +475,8 @@ MUTATIONS = (
     Mutation(
         "requests are not bounded",
         Requests.remember,
-        "len(self) <= limits.request_ids",
-        "True",
+        "len(self) > limits.request_ids",
+        "False",
     ),
     Mutation(
         "a definition goes while a run has it",
