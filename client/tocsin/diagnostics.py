@@ -25,6 +25,21 @@ class DiskProbe:
 
 
 @dataclass(frozen=True, kw_only=True)
+class StateDigest:
+    """A hash of one node's replicated state.
+
+    Attributes:
+        index: The log index after which the state is hashed.
+        format: The encoding of the state. Digests of different formats cannot be compared.
+        digest: In hexadecimal; empty until the node has applied that entry and computed the hash.
+    """
+
+    index: int
+    format: int
+    digest: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class NodeDiagnostics:
     """The result of `Client.node_diagnostics`.
 
@@ -38,6 +53,7 @@ class NodeDiagnostics:
         alarm_kinds: The kind of each active alarm, by its text.
         disk: None unless a probe was requested.
         link_faults: Why a member is not connected, by node ID. Empty unless a probe was requested.
+        state_digest: The node's part of the latest comparison of states, if there was one.
     """
 
     node_id: str
@@ -49,3 +65,4 @@ class NodeDiagnostics:
     alarm_kinds: Mapping[str, str]
     disk: DiskProbe | None
     link_faults: Mapping[str, str]
+    state_digest: StateDigest | None = None

@@ -8,12 +8,17 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from tests.support.cluster import PATIENCE_S, running
+from tests.support.cluster import PATIENCE_S, Cluster, running
 from tocsin import Client, Job, Unavailable
 from tocsin.cli import cli
 from tocsin.cli.doctor import _checks
+from tocsin.diagnostics import StateDigest
 from tocsin_node import config
+from tocsin_node.core.snapshot import capture
+from tocsin_node.core.store.state import State
 from tocsin_node.monitoring import host_checks
+from tocsin_node.raft.storage import backup
+from tocsin_node.recovery import restore
 from tocsin_node.runtime.listening import listen
 from tocsin_node.verify.scratch import Scratch
 
@@ -111,3 +116,48 @@ def test_a_refused_connection_is_not_reported_as_a_timeout(tmp_path):
         pytest.raises(Unavailable, match=r"GetStatus failed; n1 "),
     ):
         client.cluster_status("n1")
+
+
+async def test_replicas_with_different_states_are_found(tmp_path):
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], "")
+    settings = config.load(scratch.config, {})
+    store = backup.SnapshotStore(tmp_path, cluster_id=settings.cluster_id)
+    for node, release in (("n1", "a"), ("n2", "a"), ("n3", "b")):
+        state = State()
+        state.zones["Europe/Nowhere"] = release
+        store.write(backup.Base(50, 3), capture(state).chunks(), path=tmp_path / "b")
+        folder = restore.make(
+            settings, node, restore.plan(settings, tmp_path / "b", at=99, incarnation="i")
+        )
+        # Older releases do not record which backup they restored.
+        identity = json.loads((folder / "identity.json").read_text())
+        del identity["backup"]
+        (folder / "identity.json").write_text(json.dumps(identity))
+
+    async def reported():
+        print(found := problems(scratch))
+        return {each for each in found if "states" in each} == {"failed states n3"}
+
+    try:
+        for node in scratch.node_ids:
+            scratch.start_node(node)
+        await Cluster(scratch).until("doctor reports n3", reported)
+    finally:
+        scratch.stop()
+
+
+@pytest.mark.parametrize(
+    ("answers", "levels"),
+    [
+        ([(7, 1, "a"), (7, 1, "b"), None], "failed failed warning"),
+        ([(7, 1, "a"), (7, 1, "b"), (7, 1, "b")], "failed ok ok"),
+        ([(7, 1, "a"), (7, 1, "a"), (6, 1, "b"), (7, 2, "b")], "ok ok warning warning"),
+        ([(7, 1, "a"), (7, 1, "")], "warning warning"),
+    ],
+)
+def test_only_states_of_one_entry_and_format_are_compared(answers, levels):
+    found = {
+        f"n{number}": each and StateDigest(index=each[0], format=each[1], digest=each[2])
+        for number, each in enumerate(answers)
+    }
+    assert " ".join(each.level for each in _checks.states(found["n0"], found)) == levels

@@ -13,7 +13,7 @@ from tocsin._convert.common import (
     optional_time,
 )
 from tocsin.calendar import WideChangeProgress
-from tocsin.diagnostics import DiskProbe, NodeDiagnostics
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StateDigest
 from tocsin.types import (
     ClusterStatus,
     Member,
@@ -66,6 +66,8 @@ def from_diagnostics(message: cluster_pb2.GetDiagnosticsResponse) -> NodeDiagnos
         sync_latency=from_duration(message.disk.sync_latency),
         error=message.disk.error,
     )
+    found = message.state_digest
+    state = StateDigest(index=found.index, format=found.format, digest=found.digest)
     return NodeDiagnostics(
         node_id=message.node_id,
         ca_bundle=message.ca_bundle,
@@ -76,6 +78,7 @@ def from_diagnostics(message: cluster_pb2.GetDiagnosticsResponse) -> NodeDiagnos
         alarm_kinds=dict(message.alarm_kinds),
         disk=disk if message.HasField("disk") else None,
         link_faults=dict(message.link_faults),
+        state_digest=state if message.HasField("state_digest") else None,
     )
 
 

@@ -42,17 +42,21 @@ class ClusterCalls(ServiceCalls):
         )
         return _convert.from_status(response)
 
-    async def node_diagnostics(self, node_id: str, *, probe: bool = False) -> NodeDiagnostics:
+    async def node_diagnostics(
+        self, node_id: str, *, probe: bool = False, compare_states: bool = False
+    ) -> NodeDiagnostics:
         """Returns one node's certificates and log format. Needs the monitor role.
 
         Args:
             probe: Also test its disk and its missing links, which can take a few seconds.
+            compare_states: If the node leads, have every member hash its state after the same log
+                entry. Later calls to each member return the result in `state_digest`.
 
         Raises:
             ValueError: `node_id` is not in `nodes`.
         """
         self._require_known(node_id)
-        request = cluster_pb2.GetDiagnosticsRequest(probe=probe)
+        request = cluster_pb2.GetDiagnosticsRequest(probe=probe, compare_states=compare_states)
         response = await self._pool.call(
             lambda s: s.cluster.GetDiagnostics, request, within=self.timeout, node=node_id
         )

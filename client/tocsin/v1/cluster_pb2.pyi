@@ -907,16 +907,23 @@ class GetDiagnosticsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROBE_FIELD_NUMBER: _builtins.int
+    COMPARE_STATES_FIELD_NUMBER: _builtins.int
     probe: _builtins.bool
     """Also fill `disk` and `link_faults`, which can take a few seconds. Default: false."""
+    compare_states: _builtins.bool
+    """On the leader, first ask every member to digest its state after the same log entry. Each then
+    reports the result in its `state_digest`. A running or recent comparison is reused.
+    Default: false.
+    """
     def __init__(
         self,
         *,
         probe: _builtins.bool = ...,
+        compare_states: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["probe", b"probe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_states", b"compare_states", "probe", b"probe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -975,6 +982,7 @@ class GetDiagnosticsResponse(_message.Message):
     ALARM_KINDS_FIELD_NUMBER: _builtins.int
     DISK_FIELD_NUMBER: _builtins.int
     LINK_FAULTS_FIELD_NUMBER: _builtins.int
+    STATE_DIGEST_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The answering node."""
     ca_bundle: _builtins.str
@@ -1001,6 +1009,10 @@ class GetDiagnosticsResponse(_message.Message):
     def link_faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Why a member is not connected, by node id."""
 
+    @_builtins.property
+    def state_digest(self) -> Global___StateDigest:
+        """Its part of the latest comparison of states. Absent if there has been none since it started."""
+
     def __init__(
         self,
         *,
@@ -1013,14 +1025,45 @@ class GetDiagnosticsResponse(_message.Message):
         alarm_kinds: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         disk: Global___DiskProbe | None = ...,
         link_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        state_digest: Global___StateDigest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "schema", b"schema", "supported_schema", b"supported_schema"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetDiagnosticsResponse: _TypeAlias = GetDiagnosticsResponse  # noqa: Y015
+
+@_typing.final
+class StateDigest(_message.Message):
+    """A hash of one node's replicated state."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    """The log index after which the state is hashed."""
+    format: _builtins.int
+    """The encoding of the state. Digests of different formats cannot be compared."""
+    digest: _builtins.str
+    """In hexadecimal. Empty until the node has applied that entry and computed the hash."""
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        format: _builtins.int = ...,
+        digest: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "format", b"format", "index", b"index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StateDigest: _TypeAlias = StateDigest  # noqa: Y015
 
 @_typing.final
 class DiskProbe(_message.Message):

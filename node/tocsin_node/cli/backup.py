@@ -26,7 +26,7 @@ def backup() -> None:
     \b
     Examples:
       tocsin backup check monday.tocsin
-      tocsin backup extract data/n1 survivor.tocsin
+      tocsin backup extract data/n1 from-n1.tocsin
     """
 
 
@@ -60,7 +60,7 @@ def extract(settings: Settings, /, *, directory: Path, file: Path, force: bool) 
 
     \b
     Examples:
-      tocsin backup extract data/n1 survivor.tocsin
+      tocsin backup extract data/n1 from-n1.tocsin
     """
     if str(file) == "-":
         raise click.UsageError("a backup cannot be written to stdout: give a path")

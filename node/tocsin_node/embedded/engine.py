@@ -131,6 +131,9 @@ class EmbeddedEngine:
         for callback in self._subscribers:
             callback(LeaderEvent(kind, self._log.term, self._log.leader_id))
 
+    def state_digest(self, *, compare: bool = False) -> None:
+        return None
+
     def fitness(self) -> Fitness:
         return Fitness()
 

@@ -224,13 +224,15 @@ class SnapshotAck(TypedDict):
 class StateDigest(TypedDict):
     """The sender's state after entry `index`; `answer` asks for the receiver's.
 
-    `form` is that of the bytes that the digest is of: only equal ones are compared.
+    `form` is that of the bytes that the digest is of: only equal ones are compared. With `request`,
+    the message has no digest, and asks for one or for a checkpoint (see _comparison.py).
     """
 
     index: Count
     form: Count
     digest: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     answer: bool
+    request: NotRequired[ShortText]
 
 
 class ClockPing(TypedDict):

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import hashlib
 import logging
 import time
 from collections import deque
@@ -26,6 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from tocsin_node.raft._comparison import Comparison
 from tocsin_node.raft._configuration_log import ConfigurationLog
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.configuration import Configuration
@@ -77,6 +79,7 @@ class Core(Protocol):
     def current_term(self) -> int: ...
     def commit_index(self) -> int: ...
     def applied_index(self) -> int: ...
+    def last_position(self) -> tuple[int, int]: ...
     def send(self, node: Any, message: Message) -> None: ...
     def hear_leader(self, node: Any, term: int) -> None: ...
     def hear_follower(self, node: Any) -> None: ...
@@ -138,7 +141,14 @@ class Snapshots:
         self._on_progress = on_progress
         self._entries = 0
         self._bytes = 0
-        self._checkpoint = kept[0].at if kept else journal.first_index
+        self.comparison = Comparison(
+            core,
+            members,
+            form=lambda: hooks.form,
+            digest=self._digest_state,
+            checkpoint=lambda index: self._checkpoint(index, journal.term_at(index) or 0),
+            checkpoint_index=kept[0].at if kept else journal.first_index,
+        )
         self._busy = False
         self._overdue = False  # a follower or the next checkpoint waits for this one
         self._failed_at: float | None = None  # when a snapshot could not be written or opened
@@ -171,8 +181,12 @@ class Snapshots:
         """Takes a checkpoint if one is due after this entry, which has just been applied."""
         self._entries += 1
         self._bytes += size_bytes
-        if self._entries < self._every_entries and self._bytes < self._every_bytes:
-            return
+        if self._entries >= self._every_entries or self._bytes >= self._every_bytes:
+            self.comparison.note_checkpoint(index)
+            self._checkpoint(index, term)
+        self.comparison.reached(index)
+
+    def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
         if self._put_off is not None:
             self._write()  # After that much log it has waited long enough.
@@ -309,11 +323,26 @@ class Snapshots:
 
     # Digests.
 
+    def _digest_state(self) -> asyncio.Future[bytes]:
+        copied = self._capture()
+
+        async def digest() -> bytes:
+            chunks = _at_leisure(self._until_closed((await copied).chunks()), lambda: False)
+            found: bytes = await self._aside(partial(_hash, chunks))
+            return found
+
+        return asyncio.get_running_loop().create_task(digest())
+
     def handle_digest(self, node: Any, message: Message) -> None:
+        if "request" in message:
+            self.comparison.handle_request(message)
+            return
         if message["form"] != self._hooks.form:
             return  # a member of another release: its bytes say nothing about ours
         index = message["index"]
         self._note_digest(node.id, index, message["digest"])
+        if message["answer"]:
+            self.comparison.note_peer_checkpoint(index)
         own = self._digests.get(index, {}).get(self._id)
         if message["answer"] and own is not None:
             self._tell_digest(node, index, own, answer=False)
@@ -580,6 +609,7 @@ class Snapshots:
         use()
         self._entries = self._bytes = 0
         logger.info("%s: installed the snapshot at entry %d", self._id, snapshot.at)
+        self.comparison.reached(snapshot.at)
         self._on_progress()
 
     # The end.
@@ -650,6 +680,13 @@ class _Others:
     @staticmethod
     def _cpu_s() -> float:
         return time.process_time() - time.thread_time()
+
+
+def _hash(chunks: Iterator[bytes]) -> bytes:
+    digest = hashlib.blake2b(digest_size=16)
+    for chunk in chunks:
+        digest.update(chunk)
+    return digest.digest()
 
 
 def _result(future: asyncio.Future[Any]) -> None:

@@ -62,7 +62,7 @@ from tocsin_node.raft.errors import (
     WrongDataDir,
 )
 from tocsin_node.raft.members import Members, PeerNode
-from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role
+from tocsin_node.raft.options import LeaderEvent, PeerStatus, RaftOptions, Role, StateDigest
 from tocsin_node.raft.storage.datadir import DataDir
 from tocsin_node.raft.storage.disk import DISK, Disk
 from tocsin_node.raft.storage.disk_monitor import DiskCare
@@ -447,6 +447,18 @@ class Engine:
             return await self._snapshots.backup(path)
         except (OSError, SnapshotDamaged) as error:
             raise SnapshotFailed(f"backup {path}: {error}") from error
+
+    def state_digest(self, *, compare: bool = False) -> StateDigest | None:
+        """This node's part of the latest comparison of states; None if there has been none.
+
+        Args:
+            compare: on the leader, first ask all members for a new one, unless it is recent.
+        """
+        if not self._running or self._snapshots is None:
+            return None
+        if compare:
+            self._snapshots.comparison.begin()
+        return self._snapshots.comparison.newest
 
     @property
     def cluster_incarnation(self) -> str:

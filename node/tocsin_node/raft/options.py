@@ -89,6 +89,18 @@ class LeaderEvent:
 
 
 @dataclass(frozen=True)
+class StateDigest:
+    """A node's state after entry `index`. `digest` is empty until it has been computed.
+
+    Digests are comparable only if their `form`, the encoding of the state, is equal.
+    """
+
+    index: int
+    form: int
+    digest: bytes = b""
+
+
+@dataclass(frozen=True)
 class PeerStatus:
     """Another member.
 

@@ -26,6 +26,7 @@ from tocsin._input import files as input_files
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
+from tocsin_node.clock import HostClock
 from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security import certs
@@ -75,7 +76,8 @@ def init(
         document |= _kept_settings(source, [node["id"] for node in document["nodes"]])
     else:
         document["limits"] = NEW_LIMITS
-    deadline = datetime.now(UTC) + timedelta(days=FOUNDING_DAYS)
+    now = datetime.fromtimestamp(HostClock().wall_ms() // 1000, UTC)
+    deadline = now + timedelta(days=FOUNDING_DAYS)
     document["raft"] = {"found_before": f"{deadline:%Y-%m-%dT%H:%M:%SZ}"} | document.get("raft", {})
     text = _secured(document, token)
     try:

@@ -41,6 +41,9 @@ class DiagnosticMethods:
             pem = self.certificates.current.pem
             response.ca_bundle = certs.only_certificates(pem.ca).decode()
             response.certificate = certs.only_certificates(pem.cert).decode()
+        if (state := engine.state_digest(compare=request.compare_states)) is not None:
+            response.state_digest.index, response.state_digest.format = state.index, state.form
+            response.state_digest.digest = state.digest.hex()
         if request.probe:
             disk, faults = await asyncio.gather(self._probe_disk(), self._link_faults())
             response.link_faults.update(faults)

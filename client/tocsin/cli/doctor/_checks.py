@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from shlex import quote
 
-from tocsin.diagnostics import DiskProbe, NodeDiagnostics
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StateDigest
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 
 SYNC_WARNING = timedelta(milliseconds=50)
@@ -179,6 +180,32 @@ def versions(
             f"{used} is in use, and {newest} is the newest",
             warns=used < newest,
             fix="upgrade and start every member; new features are unavailable until then",
+        )
+
+
+def states(asked: StateDigest, found: Mapping[str, StateDigest | None]) -> Iterator[Finding]:
+    """Compares the nodes' answers to the comparison that the leader `asked` for."""
+    digests = {
+        name: each.digest
+        for name, each in found.items()
+        if each and each.digest and (each.index, each.format) == (asked.index, asked.format)
+    }
+    counts = Counter(digests.values())
+    for name in found:
+        if name not in digests or len(digests) < 2:
+            message = f"its state after entry {asked.index} could not be compared"
+            fix = "repeat this once all nodes have caught up and run the same release"
+            yield Finding("states", name, message, Level.WARNING, fix)
+            continue
+        others = [other for other, digest in digests.items() if digest != digests[name]]
+        outcome = f"differs from {', '.join(others)}" if others else "matches"
+        yield graded(
+            "states",
+            name,
+            f"its state after entry {asked.index} (digest {digests[name][:12]}) {outcome}",
+            fails=2 * counts[digests[name]] <= len(digests),
+            fix="stop the nodes with the wrong data and keep their directories; rejoin them if they"
+            " are a minority, and otherwise restore all nodes from one backup",
         )
 
 

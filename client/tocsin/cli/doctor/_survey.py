@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -17,8 +18,13 @@ from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks
 from tocsin.cli.doctor._checks import Finding, Level
-from tocsin.diagnostics import NodeDiagnostics
+from tocsin.diagnostics import NodeDiagnostics, StateDigest
 from tocsin.errors import ApiError, NotAllowed
+
+# How long a node may take to receive the leader's request for a digest, and to compute it.
+ASKED_WITHIN_S = 2.0
+DIGEST_WITHIN_S = 30.0
+DIGEST_POLL_S = 0.2
 
 
 def survey_cluster(settings: Settings) -> Iterator[Finding]:
@@ -29,11 +35,14 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     except ApiError:
         nodes = [Node(name, address, None) for name, address in configured.items()]
     reports: list[NodeDiagnostics] = []
+    addresses: dict[str, str] = {}
     with ThreadPoolExecutor(len(nodes)) as threads:
-        for findings, report in threads.map(partial(_visit, settings), nodes):
+        visits = threads.map(partial(_visit, settings), nodes)
+        for node, (findings, report) in zip(nodes, visits, strict=True):
             yield from findings
             if report is not None:
                 reports.append(report)
+                addresses[report.node_id] = node.api_address
                 yield from _checks.node(report)
     answers = [node.status for node in nodes if node.status is not None]
     if not answers:
@@ -47,6 +56,8 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     if reports:
         best = next((answer for answer in answers if answer.node_id == leader), answers[0])
         yield from _checks.clocks(best.members, min(each.max_clock_skew for each in reports))
+    if leader in addresses and len(addresses) > 1:
+        yield from _compare_states(settings, addresses, leader)
     if leader:
         try:
             with settings.client() as client:
@@ -105,6 +116,43 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
         fix="correct the address in the cluster file or the credential file",
     )
     return [*findings, responds], report
+
+
+def _compare_states(
+    settings: Settings, addresses: Mapping[str, str], leader: str
+) -> Iterator[Finding]:
+    try:
+        with settings.at(addresses[leader]).client() as client:
+            asked = client.node_diagnostics(addresses[leader], compare_states=True).state_digest
+    except ApiError as error:
+        yield Finding("states", "cluster", error.message, Level.SKIPPED, _fix(error))
+        return
+    if asked is None:
+        fix = "upgrade the leader if it runs an older release, and repeat this"
+        yield Finding("states", "cluster", f"{leader} started no comparison", Level.WARNING, fix)
+        return
+    with ThreadPoolExecutor(len(addresses)) as threads:
+        digests = threads.map(partial(_await_digest, settings, asked.index), addresses.values())
+        yield from _checks.states(asked, dict(zip(addresses, digests, strict=True)))
+
+
+def _await_digest(settings: Settings, index: int, address: str) -> StateDigest | None:
+    began = time.monotonic()
+    try:
+        with settings.at(address).client() as client:
+            while True:
+                found = client.node_diagnostics(address).state_digest
+                if found is None or found.index != index:
+                    limit_s = ASKED_WITHIN_S
+                elif found.digest:
+                    return found
+                else:
+                    limit_s = DIGEST_WITHIN_S
+                if time.monotonic() - began > limit_s:
+                    return None
+                time.sleep(DIGEST_POLL_S)
+    except ApiError:
+        return None
 
 
 def _lookup(name: str, address: str) -> Finding:

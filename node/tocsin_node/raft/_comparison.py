@@ -1,0 +1,137 @@
+"""Has all members digest their state after the same entry, when an operator asks or by checkpoint.
+
+The leader names its last entry. Links keep messages in order, so a follower reads the request
+before any later entry, and cannot have applied past it. Nothing enters the log. A request that is
+lost or comes late only leaves that member without a digest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable
+from typing import Literal, Protocol
+
+from tocsin_node.raft._frames import Message
+from tocsin_node.raft.errors import SnapshotFailed
+from tocsin_node.raft.members import Members, PeerNode
+from tocsin_node.raft.options import StateDigest
+
+# After a digest, the leader answers with it for this many times as long as it took.
+REUSE_FACTOR = 10
+_CHECKPOINTS_KEPT = 8
+
+
+class Core(Protocol):
+    def now(self) -> float: ...
+    def is_leader(self) -> bool: ...
+    def applied_index(self) -> int: ...
+    def last_position(self) -> tuple[int, int]: ...
+    def send(self, node: PeerNode, message: Message) -> None: ...
+
+
+class Comparison:
+    """One node's part.
+
+    Attributes:
+        newest: the last digest that this node was asked for.
+
+    Args:
+        form: returns the encoding of the state.
+        digest: captures the state before it returns, and hashes it in the background.
+        checkpoint: takes a checkpoint after this entry, which was applied last.
+        checkpoint_index: that of the snapshot that the node started from.
+    """
+
+    def __init__(
+        self,
+        core: Core,
+        members: Members,
+        *,
+        form: Callable[[], int],
+        digest: Callable[[], asyncio.Future[bytes]],
+        checkpoint: Callable[[int], None],
+        checkpoint_index: int,
+    ) -> None:
+        self.newest: StateDigest | None = None
+        self._core = core
+        self._members = members
+        self._form = form
+        self._digest = digest
+        self._checkpoint = checkpoint
+        self._wanted: dict[str, int] = {}  # log index by purpose
+        self._hashing: asyncio.Future[bytes] | None = None
+        self._reuse_until = 0.0
+        self._checkpoints = deque([checkpoint_index], maxlen=_CHECKPOINTS_KEPT)
+        self._may_realign = True
+
+    def begin(self) -> None:
+        """On the leader: asks every member for a digest, unless the last one is recent."""
+        is_busy = self._hashing is not None or "digest" in self._wanted
+        if self._core.is_leader() and not is_busy and self._core.now() >= self._reuse_until:
+            self._ask("digest")
+
+    def note_checkpoint(self, index: int) -> None:
+        """Records that a checkpoint was due after this entry."""
+        self._checkpoints.append(index)
+        self._may_realign = True
+
+    def note_peer_checkpoint(self, index: int) -> None:
+        """On the leader: lines the checkpoints up again if a peer took one at another entry.
+
+        A node counts from the snapshot that it was sent or started from, which may lie between
+        checkpoints. With different `snapshot_every` settings they never line up, so this happens
+        at most once for each of the leader's own checkpoints.
+        """
+        is_known = self._checkpoints[0] < index <= self._core.applied_index()
+        is_other = is_known and index not in self._checkpoints
+        if is_other and self._may_realign and self._core.is_leader():
+            self._may_realign = False
+            self._ask("checkpoint")
+
+    def _ask(self, purpose: Literal["digest", "checkpoint"]) -> None:
+        # Older releases close the link on a new message type, but ignore a digest of form 0.
+        request = {
+            "type": "state_digest",
+            "index": self._core.last_position()[0],
+            "form": 0,
+            "digest": bytes(32),
+            "answer": False,
+            "request": purpose,
+        }
+        for peer in self._members.peers:
+            self._core.send(peer, dict(request))
+        self.handle_request(request)
+
+    def handle_request(self, message: Message) -> None:
+        purpose, index = message["request"], message["index"]
+        if purpose not in ("digest", "checkpoint"):
+            return  # It comes from a newer release.
+        self._wanted[purpose] = index
+        if purpose == "digest":
+            self.newest = StateDigest(index, self._form())
+        self.reached(self._core.applied_index())
+
+    def reached(self, index: int) -> None:
+        """Called when the state is that after this entry."""
+        if not self._wanted:
+            return
+        if self._is_due("checkpoint", index) and index not in self._checkpoints:
+            self._checkpoints.append(index)
+            self._checkpoint(index)
+        if self._is_due("digest", index) and self._hashing is None:
+            began = self._core.now()
+            self._hashing = self._digest()
+            self._hashing.add_done_callback(lambda done: self._hashed(done, index, began))
+
+    def _is_due(self, purpose: str, index: int) -> bool:
+        return self._wanted.get(purpose, index + 1) <= index and self._wanted.pop(purpose) == index
+
+    def _hashed(self, done: asyncio.Future[bytes], index: int, began: float) -> None:
+        self._hashing = None
+        self._reuse_until = self._core.now() + REUSE_FACTOR * (self._core.now() - began)
+        with contextlib.suppress(SnapshotFailed, asyncio.CancelledError):  # The node is stopping.
+            digest = done.result()
+            if self.newest is not None and self.newest.index == index:
+                self.newest = StateDigest(index, self._form(), digest)
