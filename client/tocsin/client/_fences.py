@@ -30,6 +30,7 @@ class FenceCalls(ServiceCalls):
         Raises:
             Fenced: The lease has ended, or a newer attempt or run has advanced the fence. Do not
                 write.
+            NotFound: The run no longer exists. Do not write.
 
         Example:
             >>> def publish(ctx: Context) -> None:

@@ -623,7 +623,11 @@ class JobCalls(RunCalls):
         return _convert.from_backfill(response.backfill)
 
     async def get_backfill(self, name: str, *, stale_ok: bool = False) -> Backfill | None:
-        """Returns the progress of a job's latest backfill, or None if there was no recent one."""
+        """Returns the progress of a job's latest backfill, or None if there was no recent one.
+
+        Raises:
+            NotFound: The job does not exist.
+        """
         request = job_pb2.GetBackfillRequest(name=name, stale_ok=stale_ok)
         response = await self._pool.call(lambda s: s.jobs.GetBackfill, request, within=self.timeout)
         return _convert.from_backfill(response.backfill) if response.HasField("backfill") else None
@@ -633,6 +637,9 @@ class JobCalls(RunCalls):
 
         Returns:
             The job's latest backfill, or None if there was no recent one.
+
+        Raises:
+            NotFound: The job does not exist.
         """
         request = job_pb2.CancelBackfillRequest(
             name=name, request_id=request_id or new_request_id()
