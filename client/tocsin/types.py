@@ -699,6 +699,23 @@ class RunChanges:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ExportPage:
+    """Finished runs in the order in which they ended.
+
+    Attributes:
+        runs: Oldest end first. May be empty.
+        cursor: Resumes the export after these runs. Save it once they are stored.
+        caught_up: No further run had ended yet.
+        gap: Runs since the previous cursor may have been evicted before they were exported.
+    """
+
+    runs: Sequence[Run]
+    cursor: str
+    caught_up: bool
+    gap: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class ItemResult:
     """The result for one item of a batch.
 

@@ -36,7 +36,7 @@ _COMMANDS = {
     "dev": ("tocsin_node.cli.dev", "Run a local node with workers and the dashboard."),
     "job": ("tocsin.cli.job", "Create, inspect and control jobs."),
     "calendar": ("tocsin.cli.calendar", "Manage calendars of times when jobs must not run."),
-    "run": ("tocsin.cli.run", "List, watch, wait for, cancel and retry runs."),
+    "run": ("tocsin.cli.run", "List, watch, wait for, cancel, retry and export runs."),
     "logs": ("tocsin.cli.logs", "Print or follow the log of a run."),
     "notification": ("tocsin.cli.notification", "Send job events to a webhook or a command."),
     "queue": ("tocsin.cli.queue", "Limit and pause queues."),

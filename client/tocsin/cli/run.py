@@ -27,6 +27,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
+from tocsin.cli._run_export import export
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
@@ -43,7 +44,7 @@ _NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.runs)
 @click.group()
 @global_options
 def run() -> None:
-    """List, watch, wait for, cancel and retry runs.
+    """List, watch, wait for, cancel, retry and export runs.
 
     Run names have the form NAMESPACE/JOB/TIME, such as default/hello/20261129T070000Z. The
     namespace `default` can be omitted. Commands that read one run also accept a job name, which
@@ -55,6 +56,9 @@ def run() -> None:
       tocsin run list hello --state failed
       tocsin run wait hello/20261129T070000Z --timeout 5m
     """
+
+
+run.add_command(export)
 
 
 @run.command("list", short_help="List runs, newest first.")

@@ -10,11 +10,13 @@ from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.client import _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.errors import RevisionCompacted
-from tocsin.types import ItemResult, Run, RunChanges, WideChange
+from tocsin.errors import DeadlineExceeded, Overloaded, RevisionCompacted, Unavailable
+from tocsin.types import ExportPage, ItemResult, Run, RunChanges, WideChange
 from tocsin.v1 import run_pb2
 
 Progress = Callable[[WideChange], None]
+
+EXPORT_POLL_S = 1.0
 
 
 class RunCalls(ServiceCalls):
@@ -112,6 +114,49 @@ class RunCalls(ServiceCalls):
                 if revision == from_revision:
                     raise
                 revision = from_revision = 0
+
+    async def export_runs(
+        self, parent: str = "", filter: str = "", cursor: str = "", *, follow: bool = False
+    ) -> AsyncIterator[ExportPage]:
+        """Yields the finished runs of a job or namespace (or all) in pages, oldest end first.
+
+        A run that is retried appears again when it ends again. Check each page's `gap`.
+
+        Args:
+            parent: A job, a namespace, or empty for all jobs.
+            filter: As for `list_runs`.
+            cursor: From an earlier export with the same parent and filter. Empty to start with the
+                oldest retained run.
+            follow: Do not stop when caught up. Once the first page has arrived, this also waits
+                out any time without a leader.
+
+        Raises:
+            InvalidArgument: The cursor belongs to another export.
+        """
+        request = run_pb2.ExportRunsRequest(
+            parent=parent, filter=filter, cursor=cursor, page_size=PAGE_SIZE
+        )
+        began = False
+        while True:
+            try:
+                page = await self._pool.call(
+                    lambda s: s.runs.ExportRuns, request, within=self.timeout
+                )
+            except (DeadlineExceeded, Overloaded, Unavailable):
+                if not (follow and began):
+                    raise
+                await asyncio.sleep(EXPORT_POLL_S)
+                continue
+            if page.runs or page.gap or page.cursor != request.cursor or not began:
+                runs = tuple(map(_convert.from_run, page.runs))
+                yield ExportPage(
+                    runs=runs, cursor=page.cursor, caught_up=page.caught_up, gap=page.gap
+                )
+            began, request.cursor = True, page.cursor
+            if page.caught_up:
+                if not follow:
+                    return
+                await asyncio.sleep(EXPORT_POLL_S)
 
     async def wait_run(self, name: str, timeout: float | None = None) -> Run:
         """Waits for the named run to end, with any outcome, and returns it.

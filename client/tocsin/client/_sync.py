@@ -174,6 +174,7 @@ class Client:
     get_run = _blocking(AsyncClient.get_run)
     list_runs = _blocking(AsyncClient.list_runs)
     watch_runs = _blocking(AsyncClient.watch_runs)
+    export_runs = _blocking(AsyncClient.export_runs)
     read_log = _blocking(AsyncClient.read_log)
     wait_run = _blocking(AsyncClient.wait_run)
     wait_for_runs = _blocking(AsyncClient.wait_for_runs)

@@ -61,6 +61,11 @@ class RunServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_run__pb2.WatchRunsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_run__pb2.WatchRunsResponse.FromString,
                 _registered_method=True)
+        self.ExportRuns = channel.unary_unary(
+                '/tocsin.v1.RunService/ExportRuns',
+                request_serializer=tocsin_dot_v1_dot_run__pb2.ExportRunsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_run__pb2.ExportRunsResponse.FromString,
+                _registered_method=True)
 
 
 class RunServiceServicer(object):
@@ -108,6 +113,14 @@ class RunServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportRuns(self, request, context):
+        """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
+        not expire and is valid under any leader. Needs command schema 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RunServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -135,6 +148,11 @@ def add_RunServiceServicer_to_server(servicer, server):
                     servicer.WatchRuns,
                     request_deserializer=tocsin_dot_v1_dot_run__pb2.WatchRunsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_run__pb2.WatchRunsResponse.SerializeToString,
+            ),
+            'ExportRuns': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportRuns,
+                    request_deserializer=tocsin_dot_v1_dot_run__pb2.ExportRunsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_run__pb2.ExportRunsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -274,6 +292,33 @@ class RunService(object):
             '/tocsin.v1.RunService/WatchRuns',
             tocsin_dot_v1_dot_run__pb2.WatchRunsRequest.SerializeToString,
             tocsin_dot_v1_dot_run__pb2.WatchRunsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportRuns(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.RunService/ExportRuns',
+            tocsin_dot_v1_dot_run__pb2.ExportRunsRequest.SerializeToString,
+            tocsin_dot_v1_dot_run__pb2.ExportRunsResponse.FromString,
             options,
             channel_credentials,
             insecure,

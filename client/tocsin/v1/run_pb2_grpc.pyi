@@ -58,6 +58,10 @@ class RunServiceStub:
     """
     WatchRuns: _grpc.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]
     """Streams matching runs as they change. A watch can resume from a revision."""
+    ExportRuns: _grpc.UnaryUnaryMultiCallable[_run_pb2.ExportRunsRequest, _run_pb2.ExportRunsResponse]
+    """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
+    not expire and is valid under any leader. Needs command schema 6.
+    """
 
 @_typing.type_check_only
 class RunServiceAsyncStub(RunServiceStub):
@@ -84,6 +88,10 @@ class RunServiceAsyncStub(RunServiceStub):
     """
     WatchRuns: _aio.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]  # type: ignore[assignment]
     """Streams matching runs as they change. A watch can resume from a revision."""
+    ExportRuns: _aio.UnaryUnaryMultiCallable[_run_pb2.ExportRunsRequest, _run_pb2.ExportRunsResponse]  # type: ignore[assignment]
+    """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
+    not expire and is valid under any leader. Needs command schema 6.
+    """
 
 class RunServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reads, watches, cancels and retries runs. Any node accepts these calls; a follower forwards them
@@ -137,5 +145,15 @@ class RunServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_run_pb2.WatchRunsResponse], _abc.AsyncIterator[_run_pb2.WatchRunsResponse]]:
         """Streams matching runs as they change. A watch can resume from a revision."""
+
+    @_abc_1.abstractmethod
+    def ExportRuns(
+        self,
+        request: _run_pb2.ExportRunsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_run_pb2.ExportRunsResponse, _abc.Awaitable[_run_pb2.ExportRunsResponse]]:
+        """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
+        not expire and is valid under any leader. Needs command schema 6.
+        """
 
 def add_RunServiceServicer_to_server(servicer: RunServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

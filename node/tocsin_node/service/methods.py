@@ -81,6 +81,7 @@ _ROWS = (
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
     Method("RunService/ListRuns", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method("RunService/ExportRuns", Effect.READ, Route.LEADER, p.viewer(p.of_parent)),
     Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
     Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
     Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent)),

@@ -31,6 +31,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert, status
+from tocsin_node.service._export import export_page
 from tocsin_node.service._filters import RunFilter, run_filter
 from tocsin_node.service._pages import (
     LOOK_EVERY,
@@ -133,6 +134,20 @@ class RunService:
                 response.runs.append(proto)
                 last = run
         return response
+
+    async def ExportRuns(  # noqa: N802
+        self, request: run_pb2.ExportRunsRequest, context: CallContext
+    ) -> run_pb2.ExportRunsResponse:
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        wanted = run_filter(request.filter, faults)
+        page = Page(admission.page_size(request.page_size, faults))
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        self._replica.require_schema(6)  # Before it, evictions are not recorded.
+        self._refuse_undone(0)
+        parent, pace = context.caller.narrow(parent), self._slices.begin()
+        return await export_page(self._replica.state, request, parent, wanted, page=page, pace=pace)
 
     async def CancelRuns(  # noqa: N802
         self, request: run_pb2.CancelRunsRequest, context: CallContext

@@ -211,6 +211,7 @@ async def test_viewers_see_no_payloads_or_output(teams, outcome):
         "GetRun": {"name": lease.run},
         "ListJobs": {},
         "ListRuns": {},
+        "ExportRuns": {},
         "WatchRuns": {},
     }
     if "error" in outcome:

@@ -19,7 +19,7 @@ ALLOWED = {
         ROLES: "WhoAmI GetStatus ListEndpoints OpenSession CloseSession",
         ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
-            GetOverview GetForecast SearchJobs GetTimeline""",
+            GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",
         ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             CancelBackfill CancelRuns RetryRuns""",
         ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar

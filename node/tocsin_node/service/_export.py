@@ -1,0 +1,129 @@
+"""ExportRuns: finished runs in the order of their end, from a cursor.
+
+The order is (log index of the end, name), which is the same on every node. So a cursor needs no
+state in the server and survives a leader change.
+
+Gaps are found with a watermark: the highest log index at which a run ended that has been evicted.
+There is a gap if the watermark has reached the cursor's position and is above the one in the
+cursor, which is that of the first request or of the last gap. So each gap is reported once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+
+from tocsin.v1 import run_pb2
+from tocsin_node.admission import Parent, RequestError, Violation
+from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.store.retention import EVERY_NAMESPACE
+from tocsin_node.core.store.state import State
+from tocsin_node.service import _convert
+from tocsin_node.service._filters import RunFilter
+from tocsin_node.service._pages import LOOK_EVERY, Page, Slice, decode_token, encode_token
+
+SCANNED_MAX = 50_000  # runs examined for one page
+
+
+class Cursor(NamedTuple):
+    """The export continues with the runs that sort after (`end_index`, `name`)."""
+
+    end_index: int
+    name: str
+    watermark: int
+
+
+async def export_page(
+    state: State,
+    request: run_pb2.ExportRunsRequest,
+    parent: Parent,
+    wanted: RunFilter,
+    *,
+    page: Page,
+    pace: Slice,
+) -> run_pb2.ExportRunsResponse:
+    """One page. Raises RequestError for a cursor of another export or cluster."""
+    parameters = "ExportRuns", request.parent, request.filter
+    start = _decode(state, request.cursor, parameters) or Cursor(0, "", _watermark(state, parent))
+    response = run_pb2.ExportRunsResponse(caught_up=True)
+    position, last, scanned = (state.index + 1, ""), (start.end_index, start.name), 0
+    async for run in _finished(state, parent, last, pace):
+        scanned += 1
+        fits = scanned <= SCANNED_MAX
+        held = parent.holds(run.job)
+        if fits and held and wanted.matches(run, state.spec_of(run)):
+            proto = _convert.run(state, run)
+            if fits := page.takes(proto.ByteSize()):
+                response.runs.append(proto)
+        if not fits:
+            position, response.caught_up = max(last, (run.end_index, "")), False
+            break
+        if held:  # A cursor must not name a run that the caller may not see.
+            last = run.end_index, run.name
+    # Checked last, because runs can be evicted while the scan pauses.
+    watermark = _watermark(state, parent)
+    response.gap = watermark > start.watermark and _reaches(state, parent, watermark, start)
+    known = watermark if response.gap else start.watermark
+    response.cursor = encode_token((position[0], f"{known} {position[1]}"), *parameters)
+    return response
+
+
+def _decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | None:
+    try:
+        position = decode_token(text, *parameters)
+        if position is None:
+            return None
+        watermark, name = position[1].split(" ")
+        cursor = Cursor(position[0], name, int(watermark))
+    except (RequestError, ValueError):
+        raise _invalid("not a cursor of this export; use the same parent and filter") from None
+    if not 0 <= cursor.end_index <= state.index + 1:
+        raise _invalid("it is ahead of this cluster's log, so it belongs to another cluster")
+    return cursor
+
+
+def _invalid(message: str) -> RequestError:
+    violation = Violation("cursor", message, "PAGE_TOKEN_INVALID")
+    return RequestError("PAGE_TOKEN_INVALID", f"cursor: {message}", (violation,))
+
+
+async def _finished(
+    state: State, parent: Parent, after: tuple[int, str], pace: Slice
+) -> AsyncIterator[Run]:
+    """The runs after a position that had ended when the scan began, each while it is retained."""
+    until_index, from_index, count = state.index, after[0], 0
+    while from_index <= until_index:
+        if parent.job:
+            own = state.run_indexes.get(parent.job)
+            names, from_index = [*own.done, *own.failed] if own else [], until_index + 1
+        elif (bucket := state.finished.bucket_from(from_index)) is not None:
+            names, from_index = bucket
+        else:
+            return
+        for end_index, name in sorted([(state.runs[name].end_index, name) for name in names]):
+            count += 1
+            if count % LOOK_EVERY == 0:
+                await pace.look()
+            if after < (end_index, name) and end_index <= until_index:
+                run = state.runs.get(name)
+                if run is not None and run.end_index == end_index:
+                    yield run
+
+
+def _watermark(state: State, parent: Parent) -> int:
+    """For the namespaces that the export covers. A restore counts as evicting what it undid."""
+    evicted, only = state.retention.evicted, parent.namespace or namespace_of(parent.job)
+    namespaces = [only] if only else evicted if parent.permitted is None else parent.permitted
+    restored = 0 if state.restored is None else state.restored.index
+    return max(restored, *(evicted.get(each, 0) for each in (EVERY_NAMESPACE, *namespaces)))
+
+
+def _reaches(state: State, parent: Parent, watermark: int, start: Cursor) -> bool:
+    if watermark < start.end_index:
+        return False
+    if state.restored is not None and state.restored.index >= start.end_index:
+        return True
+    # The watermark is that of the whole namespace. A job's runs are evicted oldest first, and its
+    # failures last, so a job that still has an earlier success has lost nothing since.
+    own = state.run_indexes.get(parent.job) if state.job(parent.job) else None
+    return not (own and own.done and state.runs[next(iter(own.done))].end_index < start.end_index)
