@@ -76,9 +76,9 @@ def init(
         document |= _kept_settings(source, [node["id"] for node in document["nodes"]])
     else:
         document["limits"] = NEW_LIMITS
-    now = datetime.fromtimestamp(HostClock().wall_ms() // 1000, UTC)
-    deadline = now + timedelta(days=FOUNDING_DAYS)
-    document["raft"] = {"found_before": f"{deadline:%Y-%m-%dT%H:%M:%SZ}"} | document.get("raft", {})
+        now = datetime.fromtimestamp(HostClock().wall_ms() // 1000, UTC)
+        deadline = now + timedelta(days=FOUNDING_DAYS)
+        document["raft"] = {"found_before": f"{deadline:%Y-%m-%dT%H:%M:%SZ}"}
     text = _secured(document, token)
     try:
         config = parse(text, path=target / CLUSTER_FILE, env={})
