@@ -78,6 +78,8 @@ class History(Machine):
         times = range(job.anchor_time_ms + 10_000, job.mark_time_ms + 1, 10_000)
         found = list(map(ResultReader(self.state, job).at, times))
         assert list(map(ResultReader(restored, job).at, times)) == found
+        fast, ledger = ResultReader(self.state, job).for_ranges(), self.state.ledger[NAME]
+        assert [fast(time_ms, ledger.range_at(time_ms)) for time_ms in times] == found
         return found
 
     def stored(self):

@@ -168,3 +168,26 @@ async def test_without_a_quorum_data_is_marked_stale_and_then_withheld(tmp_path,
         text = await text_of(web, "/jobs", status=503, node=node)
         assert text.count("Unreachable") == 2
         assert "report" not in text
+
+
+async def test_the_timeline_shows_the_result_of_an_evicted_run_without_a_link(web):
+    worker = Worker(credentials=web.cluster.admin_file, queues=["red"], worker_id="w2")
+
+    @worker.handler
+    def broken(ctx):
+        raise Permanent("no")
+
+    admin = web.teams.admin
+    job = Job(name="red/tick", handler="broken", queue="red", schedules=[Every("1s")], keep_runs=1)
+    await admin.apply_job(job)
+    async with working(worker), asyncio.timeout(DEADLINE_S):
+        while True:
+            failures = (await admin.audit_jobs("red/tick"))[0].unsuccessful
+            if failures and (await admin.explain("red/tick", failures[0].time))[0].run_evicted:
+                break
+            await asyncio.sleep(0.05)
+    at = f"{failures[0].time:%Y-%m-%dT%H:%M:%SZ}"
+    text = await text_of(web, f"/jobs/red/tick?at={at}")
+    assert re.search(r'<a class="cell (\w+)"', text)[1] == "failed"
+    assert "the ledger keeps its result: FAILED" in text
+    assert "Open run" not in text

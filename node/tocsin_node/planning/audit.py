@@ -129,14 +129,14 @@ def audit(
     after_ms: int | None = None,
     until_ms: int | None = None,
     most: int | None = None,
-    result_at: Callable[[int], RunState | None] | None = None,
+    result_at: Callable[[int, Range], RunState | None] | None = None,
 ) -> Iterator[Audit]:
     """Compares the nominal times in (after_ms, until_ms], as far as the book goes.
 
     Args:
         after_ms, until_ms: None: from the floor, to the mark.
         most: end after about this many nominal times; `through_ms` then says how far it came.
-        result_at: gives the result of a nominal time; without it, results are not counted.
+        result_at: gives the result of a nominal time in its range; without it, none are counted.
 
     Yields:
         The same Audit after each nominal time and each range, so that the caller can give way; it
@@ -160,7 +160,7 @@ def audit(
         compared = yield from _compare(found, times, kept)
         if result_at is not None:
             for time_ms, _ in compared:
-                found.add_result(time_ms, kept.outcome, result_at(time_ms))
+                found.add_result(time_ms, kept.outcome, result_at(time_ms, kept))
                 yield found
         last_to_ms = max(last_to_ms, kept.to_ms)
     yield from _hole(found, times, before_ms=found.through_ms + 1)

@@ -10,6 +10,7 @@ ends, so that the last run to end decides, in whatever order the runs are evicte
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 from tocsin_node.core.model import (
@@ -18,6 +19,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Outcome,
+    Range,
     Run,
     RunState,
     utc_name,
@@ -50,6 +52,25 @@ class ResultReader:
         if result is None and found is not None and outcome is Outcome.COALESCED:
             return self._own(_nominal_ms(found.run), ran=True)
         return result
+
+    def for_ranges(self) -> Callable[[int, Range], RunState | None]:
+        """A faster `at` for many times, each given with the range of the ledger that it is in."""
+        state, name = self._state, self._job.name
+        looked_up = {state.runs[run].nominal_time_ms for run in state.runs_by_job.get(name, ())}
+        looked_up.update((state.retention.results.get(name) or Results(name)).times())
+        floor_ms = _floor_ms(state, self._job) if state.schema >= 6 else self._job.mark_time_ms
+        covering: dict[str, RunState | None] = {}
+
+        def result_at(time_ms: int, kept: Range) -> RunState | None:
+            if time_ms in looked_up:
+                return self.at(time_ms)
+            if kept.outcome is Outcome.RUN:
+                return RunState.SUCCEEDED if time_ms > floor_ms else None
+            if kept.outcome is Outcome.COALESCED and kept.run not in covering:
+                covering[kept.run] = self.at(time_ms)
+            return covering.get(kept.run)
+
+        return result_at
 
     def _own(self, time_ms: int, *, ran: bool) -> RunState | None:
         state, name = self._state, self._job.name

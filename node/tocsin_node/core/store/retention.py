@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from bisect import bisect_left
 
 from tocsin_node.core.model import Record, RunState
@@ -35,6 +36,9 @@ class Results(Record, frozen=True):
         if at < self.count and (value := self._value(at)) >> 2 == time_ms:
             return _STATES[value & 3]
         return None
+
+    def times(self) -> list[int]:
+        return [value >> 2 for value in struct.unpack(f">{self.count}q", self.packed)]
 
     def with_result(self, time_ms: int, result: RunState | None) -> Results:
         """A copy with the result set, or removed for None. Beyond the limit, the oldest goes."""

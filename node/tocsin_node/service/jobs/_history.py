@@ -71,7 +71,7 @@ async def audit_page(
             return found, (_BEGINNING_MS if begin_ms is None else begin_ms, name)
         book = open_book(state, name)
         end_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
-        result_at = ResultReader(state, book.job).at
+        result_at = ResultReader(state, book.job).for_ranges()
         steps = audit(
             book, after_ms=begin_ms, until_ms=until_ms, most=max(left, 1), result_at=result_at
         )
