@@ -168,6 +168,18 @@ def test_a_successful_backfill_again_clears_a_failure(evicted_before):
     assert h.stored() == 0
 
 
+@pytest.mark.parametrize(("again", "retried"), [(FAILED, OK), (OK, FAILED)])
+def test_a_retry_after_a_backfill_again_decides_the_result(again, retried):
+    h = History()
+    h.occur(FAILED)
+    h.end(h.backfill(1, again=True), again)
+    h.retry(h.name(1))
+    h.end(h.name(1), retried)
+    assert h.results() == [retried]
+    h.evict_all()
+    assert h.results() == [retried]
+
+
 def test_a_backfill_again_that_fails_counts_and_one_that_never_starts_does_not():
     h = History()
     h.occur(OK, OK)
