@@ -36,6 +36,13 @@ QUOTAS = (
     Quota("max_fences", "fence", "Most fences that its runs may create."),
     Quota("max_calendars", "calendar", "Most calendars that it may have."),
     Quota("max_backfills", "backfill", "Most active backfills that it may have."),
+    Quota("max_watches", "watch", "Most watches that it may have on each node."),
+    Quota("max_log_followers", "log-follower", "Most log followers that it may have on each node."),
+    Quota(
+        "max_queued_requests",
+        "queued-request",
+        "Most queued requests that it may have on each node.",
+    ),
 )
 
 

@@ -44,6 +44,9 @@ class NamespacePolicy:
     max_fences: int = 0
     max_calendars: int = 0
     max_backfills: int = 0
+    max_watches: int = 0
+    max_log_followers: int = 0
+    max_queued_requests: int = 0
 
 
 @dataclass(frozen=True)

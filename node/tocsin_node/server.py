@@ -38,6 +38,7 @@ from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.reloading import NodeCertificates, Reloaded, RootAdmins
 from tocsin_node.service.access.guard import Guard
+from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
@@ -45,6 +46,7 @@ from tocsin_node.service.services import Services
 # Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
 SWITCH_INTERVAL_S = 0.0005
 STOP_GRACE_S = 2.0  # for calls under way
+UNREAD_CALLS_MAX = 20_000
 
 SERVER_OPTIONS = (
     # A second node on the same port must fail, not share its connections.
@@ -54,6 +56,10 @@ SERVER_OPTIONS = (
     # Clients ping every 10 s, also without calls; this key, not min_recv_ping_interval, allows it.
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.keepalive_permit_without_calls", 1),
+    # By default gRPC cancels calls at random once 1,000 are unread, whoever sent them. Let them
+    # reach the call queue, which refuses only the largest users.
+    ("grpc.server.max_pending_requests", UNREAD_CALLS_MAX),
+    ("grpc.server.max_pending_requests_hard_limit", UNREAD_CALLS_MAX),
 )
 
 
@@ -110,7 +116,9 @@ class Server:
         )
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
         self.relay = Relay(group.leadership, router, self._forwarder)
-        self.interceptor = RoutingInterceptor(router, self.guard, self.relay)
+        self.interceptor = RoutingInterceptor(
+            router, self.guard, self.relay, CallQueue(group.replica)
+        )
         address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None

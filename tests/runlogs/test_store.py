@@ -22,7 +22,7 @@ def store(tmp_path):
 
 
 def add(store, offset, data, key=A, last=False):
-    store.append(key, "worker", offset, data, last=last)
+    store.append(key, "worker", offset, data, last=last, job=f"team/{key}")
 
 
 def test_stored_bytes_never_change(store):
@@ -33,7 +33,7 @@ def test_stored_bytes_never_change(store):
     assert [store.read(A, offset) for offset in (0, 6, 11)] == [b"abcdef", b"", b"nd"]
     assert store.holding(A).final_size == 13
     with pytest.raises(NotAllowed):
-        store.append(A, "other", 13, b"x", last=False)
+        store.append(A, "other", 13, b"x", last=False, job=f"team/{A}")
 
 
 def test_an_attempt_keeps_64_mib_of_head_and_tail(store):
@@ -51,6 +51,43 @@ def test_a_full_node_deletes_its_oldest_log_even_after_a_restart(tmp_path, store
     age(tmp_path, B, 1)
     add(Store(tmp_path / "logs", 0, limits), 0, b"c", C)
     assert [store.read(key, 0) for key in (A, B, C)] == [b"a", b"", b"c"]
+
+
+FIVE_LOGS = [Limits(total_bytes=10 * BLOCK_BYTES), Limits(logs=5)]
+
+
+def write(store, number, job, failed=False):
+    store.append(f"{number:064}", "worker", 0, b"x", last=True, job=job, failed=failed)
+
+
+def kept(folder):
+    return sorted(map(int, os.listdir(folder / "logs")))
+
+
+@pytest.mark.parametrize("limits", FIVE_LOGS)
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_full_node_deletes_from_the_namespace_that_holds_the_most(tmp_path, limits, restart):
+    store = Store(tmp_path / "logs", 0, limits)
+    for number in range(20):
+        write(store, number, "small-team/job" if number < 2 else "large/job")
+        age(tmp_path, f"{number:064}", 20 - number)
+        if restart:
+            store = Store(tmp_path / "logs", 0, limits)
+    assert kept(tmp_path) == [0, 1, 17, 18, 19]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_failures_and_each_jobs_newest_log_go_last(tmp_path, restart):
+    store = Store(tmp_path / "logs", 0, Limits(logs=4))
+    for number in range(10):
+        write(store, number, "team/rare" if number == 1 else "team/busy", failed=number == 0)
+        age(tmp_path, f"{number:064}", 20 - number)
+        if restart:
+            store = Store(tmp_path / "logs", 0, Limits(logs=4))
+    assert kept(tmp_path) == [0, 1, 8, 9]
+    for number in range(10, 13):
+        write(store, number, "team/busy", failed=True)
+    assert kept(tmp_path) == [1, 10, 11, 12]
 
 
 def test_a_node_keeps_10_gib(tmp_path, store):

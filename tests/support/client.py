@@ -128,6 +128,7 @@ class Node:
     def __init__(self, node_id: str) -> None:
         self.id = node_id
         self.address = ""
+        self.leader_id = ""  # in its status
         self.calls: list[Any] = []
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()
         self.answer: Callable[[Any, Any], Awaitable[Any]] | None = None
@@ -262,7 +263,9 @@ class _Cluster(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def GetStatus(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         self.node.calls.append(request)
-        return cluster_pb2.GetStatusResponse(cluster_id="test", node_id=self.node.id)
+        return cluster_pb2.GetStatusResponse(
+            cluster_id="test", node_id=self.node.id, leader_id=self.node.leader_id
+        )
 
 
 async def refuse(

@@ -14,6 +14,7 @@ from tests.support.web_cluster import events_of, web_cluster
 from tocsin import AsyncClient, NotAllowed, Unavailable
 from tocsin._transport.web import WebClient
 from tocsin_node.runlogs import cluster
+from tocsin_node.web import logs
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
 
@@ -166,3 +167,27 @@ async def test_the_stores_follow_membership_changes(site):
     assert await site.read(RUN) == b"before after"
     await root.call("RemoveMember", node_id="n4")
     assert dict((await root.call("LocateLog")).stores) == before
+
+
+@pytest.mark.parametrize(("limit", "quota"), [(4, 0), (100, 4)], ids=["limit", "quota"])
+async def test_one_namespace_cannot_take_every_follower(tmp_path, monkeypatch, limit, quota):
+    monkeypatch.setattr(logs, "FOLLOWERS_MAX", limit)
+    async with web_cluster(tmp_path, secured=True) as site, contextlib.AsyncExitStack() as held:
+        await site.teams.policy("red", ["red"], max_log_followers=quota)
+        sessions = []
+        for team in ("red", "blue"):
+            await site.teams.root.create(f"{team}/job", lease_duration={"seconds": 300})
+            await site.teams.root.trigger(f"{team}/job", request_id="1")
+            sessions.append(session := await site.teams.root.work(team, instance_id=team))
+            await session.send(heartbeat={"seq": 1, "items": [{"lease": await session.lease()}]})
+
+        async def follow(team):
+            path = f"/v1/logs?run={team}/job/manual-1&follow=true&format=events"
+            return (await held.enter_async_context(site.open(path))).status
+
+        assert [await follow("red") for _ in range(5)] == [200, 200, 200, 200, 429]
+        assert await follow("blue") == 200
+        await held.aclose()
+        async with asyncio.timeout(20):
+            while await follow("red") != 200:  # until the server has seen the readers leave
+                await asyncio.sleep(0.05)

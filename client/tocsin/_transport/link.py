@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 import grpc
+
+from tocsin._transport import retry
 
 if TYPE_CHECKING:
     from tocsin._transport.channel import Stubs
@@ -43,6 +46,7 @@ class Link:
         self.address = address
         self.stubs = stubs
         self.term = 0  # as last reported on this connection
+        self.led_at = -math.inf  # when the node last confirmed that it leads
         self.calls = 0  # in progress; closing the channel would cancel them
         self._on_silence = on_silence
         self._opened = time.monotonic()
@@ -51,6 +55,15 @@ class Link:
         self._waits: set[asyncio.Timeout] = set()
         self._overdue: set[asyncio.Timeout] = set()
         self._search: asyncio.Task[None] | None = None
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether the node is asked for its status while a response is overdue."""
+        return self._on_silence is not None
+
+    def is_live_leader(self) -> bool:
+        """Whether an overdue response is merely slow, so that a retry would only add load."""
+        return time.monotonic() - self.led_at < retry.TRY_TIMEOUT
 
     def is_connected(self) -> bool:
         """Also starts to connect if the channel is idle."""
@@ -78,8 +91,14 @@ class Link:
         return now - (self._opened if timed_out else self._failing_since) > RECONNECT_AFTER
 
     @contextlib.asynccontextmanager
-    async def waiting(self, expected_in: float = 0.0) -> AsyncIterator[None]:
-        """Wraps a wait for the node. Raises Superseded if the link is abandoned meanwhile."""
+    async def waiting(
+        self, expected_in: float = 0.0, *, limited: bool = False
+    ) -> AsyncIterator[None]:
+        """Wraps a wait for the node. Raises Superseded if the link is abandoned meanwhile.
+
+        Args:
+            limited: raise TimeoutError after `TRY_TIMEOUT`, unless the node is a live leader.
+        """
         if self._on_silence is None:
             yield
             return
@@ -87,7 +106,23 @@ class Link:
             raise Superseded
         loop = asyncio.get_running_loop()
         wait = asyncio.timeout(None)
-        timer = loop.call_later(expected_in + SUSPECT_AFTER, self._suspect, wait)
+        timer: asyncio.TimerHandle
+
+        def suspect() -> None:
+            nonlocal timer
+            self._suspect(wait)
+            if limited:
+                timer = loop.call_later(retry.TRY_TIMEOUT - SUSPECT_AFTER, give_up)
+
+        def give_up() -> None:
+            nonlocal timer
+            if self.is_live_leader():
+                timer = loop.call_later(SUSPECT_AFTER, give_up)
+            elif wait in self._waits:
+                self._waits.remove(wait)
+                wait.reschedule(0)
+
+        timer = loop.call_later(expected_in + SUSPECT_AFTER, suspect)
         try:
             async with wait:
                 self._waits.add(wait)

@@ -21,7 +21,7 @@ from tocsin.errors import (
     error_class,
 )
 
-TRY_TIMEOUT = 3.0  # seconds; a frozen node must not eat the deadline of the whole call
+TRY_TIMEOUT = 3.0  # seconds before a call tries another node, unless this one is a live leader
 BACKOFF_MIN = 0.05  # seconds
 BACKOFF_MAX = 1.0  # seconds
 REDIALS_MAX = 3  # "not leader" answers followed at once, without a pause

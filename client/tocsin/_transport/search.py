@@ -8,6 +8,7 @@ of a later term.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -86,7 +87,7 @@ async def _ask(
 
 
 async def _status(link: Link, metadata: Metadata, timeout: float | None) -> tuple[str, str] | None:
-    """The leader's id and address, which may be empty; None on failure. Updates the link's term."""
+    """The leader's id and address, which may be empty; None on failure. Updates the link."""
     request = cluster_pb2.GetStatusRequest()
     try:
         call = link.stubs.cluster.GetStatus(request, timeout=timeout, metadata=metadata)
@@ -94,6 +95,8 @@ async def _status(link: Link, metadata: Metadata, timeout: float | None) -> tupl
     except (grpc.aio.AioRpcError, grpc.aio.UsageError):
         return None
     link.term = status.term
+    if status.leader_id and status.leader_id == status.node_id:
+        link.led_at = time.monotonic()
     return status.leader_id, headers(await call.trailing_metadata()).get(LEADER_ADDRESS, "")
 
 

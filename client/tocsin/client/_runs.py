@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
 from tocsin import _convert
@@ -95,7 +96,18 @@ class RunCalls(ServiceCalls):
             ...         break
             default/report/manual-1
         """
-        revision, leaderless = from_revision, False
+        leaderless = False
+        async with contextlib.aclosing(self._watch(parent, filter, from_revision)) as frames:
+            async for frame in frames:
+                if frame.runs or frame.caught_up or frame.leaderless != leaderless:
+                    yield frame
+                leaderless = frame.leaderless
+
+    async def _watch(
+        self, parent: str, filter: str, from_revision: int
+    ) -> AsyncGenerator[RunChanges, None]:
+        """As `watch_runs`, with the heartbeats."""
+        revision = from_revision
 
         def request() -> run_pb2.WatchRunsRequest:
             return run_pb2.WatchRunsRequest(parent=parent, filter=filter, from_revision=revision)
@@ -106,10 +118,7 @@ class RunCalls(ServiceCalls):
                     lambda s: s.runs.WatchRuns, request, within=self.timeout
                 ):
                     revision = max(revision, message.revision)
-                    news = message.leaderless != leaderless
-                    leaderless = message.leaderless
-                    if message.runs or message.caught_up or news:
-                        yield _convert.from_changes(message)
+                    yield _convert.from_changes(message)
             except RevisionCompacted:
                 if revision == from_revision:
                     raise

@@ -175,6 +175,9 @@ class _Line:
                     async with asyncio.timeout_at(self._heard_time + retry.TRY_TIMEOUT):
                         await self._wake.wait()
             except TimeoutError:
+                if message is None and self._sent and stream.reaches_live_leader():
+                    self._heard_time = self.loop.time()
+                    continue
                 return silent if self._sent else None
             except StreamBroken:
                 break  # whoever reads is told why

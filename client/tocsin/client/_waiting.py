@@ -1,17 +1,21 @@
 """Waiting for the ends of runs, one or many, over changes of leader.
 
-One watch for each job serves all of its runs that are waited for. While nobody answers, the wait
-goes on: only its own time, or a refusal that repeating cannot help, ends it.
+One watch for each job serves all of its runs that are waited for. While that watch is refused,
+silent or on a node without a leader, the runs are polled. Only the wait's own timeout, or an error
+that a retry cannot help, ends it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+import contextlib
+import time
+from collections.abc import AsyncGenerator, Iterable
 from typing import Protocol
 
 from tocsin.errors import (
     DeadlineExceeded,
+    NotFound,
     Overloaded,
     RevisionCompacted,
     RunFailed,
@@ -21,6 +25,11 @@ from tocsin.errors import (
 from tocsin.types import Run, RunChanges, RunState
 
 PAUSE = 0.2  # seconds before a node is asked again, when none has answered within a whole call
+POLL_FIRST_S = 0.5  # without a first message from the watch
+POLL_AFTER_S = 3.0  # without a later one; an idle watch sends a heartbeat every 2 s
+POLL_PAUSE_MAX_S = 2.0
+STALE_AFTER_S = 5.0  # without a message or a poll, a timeout says that the states may be old
+EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
 
 _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
 
@@ -30,9 +39,9 @@ class Source(Protocol):
 
     async def get_run(self, name: str, *, stale_ok: bool = False) -> Run: ...
 
-    def watch_runs(
-        self, parent: str = "", filter: str = "", from_revision: int = 0
-    ) -> AsyncIterator[RunChanges]: ...
+    def _watch(
+        self, parent: str, filter: str, from_revision: int
+    ) -> AsyncGenerator[RunChanges, None]: ...
 
 
 async def read(source: Source, name: str, timeout: float | None) -> Run:
@@ -62,14 +71,19 @@ async def ends(source: Source, runs: Iterable[Run], timeout: float | None) -> li
     for run in known.values():
         if not run.state.is_final:
             by_job.setdefault(run.job, []).append(run.name)
+    waits = [_JobWait(source, job, set(waited), known) for job, waited in by_job.items()]
     try:
         async with asyncio.timeout(timeout), asyncio.TaskGroup() as tasks:
-            for job, waited in by_job.items():
-                tasks.create_task(_follow(source, job, set(waited), known))
+            for wait in waits:
+                wait.start(tasks)
     except TimeoutError:
         found = [known[name] for name in names]
-        message = _unended([run for run in found if not run.state.is_final])
-        raise WaitTimeout(f"{message} after {timeout:g} s", runs=found) from None
+        unended = [run for run in found if not run.state.is_final]
+        if any(wait.is_stale() for wait in waits):
+            message = f"no current state of {_named(unended)} could be read within {timeout:g} s"
+        else:
+            message = f"{_unended(unended)} after {timeout:g} s"
+        raise WaitTimeout(message, runs=found) from None
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None
     return [known[name] for name in names]
@@ -82,30 +96,82 @@ def checked(runs: Iterable[Run]) -> None:
         raise RunFailed(_ended_badly(others), runs=others)
 
 
-async def _follow(source: Source, job: str, waited: set[str], known: dict[str, Run]) -> None:
-    """Keeps `known` up to date until all of `waited` have ended."""
-    while waited:
-        changes = source.watch_runs(job, from_revision=min(known[name].revision for name in waited))
+class _JobWait:
+    """Keeps `known` up to date until the `waited` runs of one job have ended."""
+
+    def __init__(self, source: Source, job: str, waited: set[str], known: dict[str, Run]) -> None:
+        self._source = source
+        self._job = job
+        self._waited = waited
+        self._known = known
+        self._tasks: list[asyncio.Task[None]] = []
+        self._watched_at = self._confirmed_at = time.monotonic()
+        self._poll_at = self._watched_at + POLL_FIRST_S
+
+    def start(self, group: asyncio.TaskGroup) -> None:
+        self._tasks = [group.create_task(self._watch()), group.create_task(self._poll())]
+
+    def is_stale(self) -> bool:
+        return bool(self._waited) and time.monotonic() - self._confirmed_at > STALE_AFTER_S
+
+    async def _watch(self) -> None:
+        while self._waited:
+            revision = min(self._known[name].revision for name in self._waited)
+            try:
+                async with contextlib.aclosing(
+                    self._source._watch(self._job, "", revision)
+                ) as frames:
+                    async for frame in frames:
+                        self._receive(frame)
+                        if not self._waited:
+                            return
+            except RevisionCompacted:
+                for name in sorted(self._waited):
+                    if name in self._waited:
+                        self._note(await _read(self._source, name))
+            except _UNANSWERED:
+                await asyncio.sleep(PAUSE)
+
+    def _receive(self, frame: RunChanges) -> None:
+        if not frame.leaderless:
+            self._watched_at = self._confirmed_at = time.monotonic()
+            self._poll_at = self._watched_at + POLL_AFTER_S
+        for run in frame.runs:
+            if run.name in self._waited and run.revision > self._known[run.name].revision:
+                self._note(run)
+
+    async def _poll(self) -> None:
+        pause = PAUSE
+        while self._waited:
+            await asyncio.sleep(max(pause, self._poll_at - time.monotonic()))
+            pause = min(POLL_PAUSE_MAX_S, 1.5 * pause)
+            for name in sorted(self._waited):
+                if time.monotonic() < self._poll_at:
+                    break
+                if name in self._waited:
+                    await self._poll_one(name)
+
+    async def _poll_one(self, name: str) -> None:
         try:
-            async for change in changes:
-                for run in change.runs:
-                    if run.name in waited and run.revision > known[run.name].revision:
-                        _note(run, waited, known)
-                if not waited:
-                    return
-        except RevisionCompacted:
-            for name in sorted(waited):
-                _note(await _read(source, name), waited, known)
-        except _UNANSWERED:
-            await asyncio.sleep(PAUSE)
-        finally:
-            await changes.aclose()  # type: ignore[attr-defined]  # an async generator
+            run = await _read(self._source, name)
+        except NotFound:
+            if name in self._waited and time.monotonic() - self._watched_at > EVICTED_AFTER_S:
+                raise
+        else:
+            self._confirmed_at = time.monotonic()
+            if run.revision > self._known[name].revision:
+                self._note(run)
 
-
-def _note(run: Run, waited: set[str], known: dict[str, Run]) -> None:
-    known[run.name] = run
-    if run.state.is_final:
-        waited.discard(run.name)
+    def _note(self, run: Run) -> None:
+        if run.name not in self._waited:
+            return
+        self._known[run.name] = run
+        if run.state.is_final:
+            self._waited.discard(run.name)
+        if not self._waited:
+            for task in self._tasks:
+                if task is not asyncio.current_task():
+                    task.cancel()
 
 
 async def _read(source: Source, name: str) -> Run:
@@ -114,6 +180,11 @@ async def _read(source: Source, name: str) -> Run:
             return await source.get_run(name)
         except _UNANSWERED:
             await asyncio.sleep(PAUSE)
+
+
+def _named(runs: list[Run]) -> str:
+    first = f"{runs[0].name} (last seen {runs[0].state})"
+    return first if len(runs) == 1 else f"{len(runs)} runs, such as {first},"
 
 
 def _unended(runs: list[Run]) -> str:

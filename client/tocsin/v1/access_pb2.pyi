@@ -70,6 +70,9 @@ class NamespacePolicy(_message.Message):
     MAX_FENCES_FIELD_NUMBER: _builtins.int
     MAX_CALENDARS_FIELD_NUMBER: _builtins.int
     MAX_BACKFILLS_FIELD_NUMBER: _builtins.int
+    MAX_WATCHES_FIELD_NUMBER: _builtins.int
+    MAX_LOG_FOLLOWERS_FIELD_NUMBER: _builtins.int
+    MAX_QUEUED_REQUESTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The namespace."""
     max_jobs: _builtins.int
@@ -88,6 +91,12 @@ class NamespacePolicy(_message.Message):
     """The most calendars it may have; 0 for no quota."""
     max_backfills: _builtins.int
     """The most active backfills it may have; 0 for no quota."""
+    max_watches: _builtins.int
+    """The most watches it may have on each node; 0 for no quota."""
+    max_log_followers: _builtins.int
+    """The most log followers it may have on each node; 0 for no quota."""
+    max_queued_requests: _builtins.int
+    """The most queued requests it may have on each node; 0 for no quota."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues that its jobs may use. At most 200."""
@@ -110,10 +119,13 @@ class NamespacePolicy(_message.Message):
         max_fences: _builtins.int = ...,
         max_calendars: _builtins.int = ...,
         max_backfills: _builtins.int = ...,
+        max_watches: _builtins.int = ...,
+        max_log_followers: _builtins.int = ...,
+        max_queued_requests: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority", "max_priority", b"max_priority"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority", "fence_prefixes", b"fence_prefixes", "max_backfills", b"max_backfills", "max_calendars", b"max_calendars", "max_checkpoint_bytes", b"max_checkpoint_bytes", "max_fences", b"max_fences", "max_jobs", b"max_jobs", "max_payload_bytes", b"max_payload_bytes", "max_pending_runs", b"max_pending_runs", "max_priority", b"max_priority", "name", b"name", "queues", b"queues"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority", "fence_prefixes", b"fence_prefixes", "max_backfills", b"max_backfills", "max_calendars", b"max_calendars", "max_checkpoint_bytes", b"max_checkpoint_bytes", "max_fences", b"max_fences", "max_jobs", b"max_jobs", "max_log_followers", b"max_log_followers", "max_payload_bytes", b"max_payload_bytes", "max_pending_runs", b"max_pending_runs", "max_priority", b"max_priority", "max_queued_requests", b"max_queued_requests", "max_watches", b"max_watches", "name", b"name", "queues", b"queues"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__max_priority: _TypeAlias = _typing.Literal["max_priority"]  # noqa: Y015
     _WhichOneofArgType__max_priority: _TypeAlias = _typing.Literal["_max_priority", b"_max_priority"]  # noqa: Y015

@@ -88,6 +88,7 @@ class LocateLogResponse(_message.Message):
     ENDED_DURATION_FIELD_NUMBER: _builtins.int
     EXCERPT_FIELD_NUMBER: _builtins.int
     EXCERPT_IS_WHOLE_FIELD_NUMBER: _builtins.int
+    MAX_LOG_FOLLOWERS_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
     """The caller's name. Empty without access control."""
     run: _builtins.str
@@ -102,6 +103,8 @@ class LocateLogResponse(_message.Message):
     """The output that the run's record holds. Empty with `write`."""
     excerpt_is_whole: _builtins.bool
     """The excerpt is the whole log, byte for byte."""
+    max_log_followers: _builtins.int
+    """The namespace's quota of log followers on each node; 0 for no quota."""
     @_builtins.property
     def stores(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Web URLs by node id. Empty if the cluster stores no logs."""
@@ -122,10 +125,11 @@ class LocateLogResponse(_message.Message):
         ended_duration: _duration_pb2.Duration | None = ...,
         excerpt: _builtins.bytes = ...,
         excerpt_is_whole: _builtins.bool = ...,
+        max_log_followers: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ended_duration", b"ended_duration"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "ended_duration", b"ended_duration", "excerpt", b"excerpt", "excerpt_is_whole", b"excerpt_is_whole", "fencing_token", b"fencing_token", "key", b"key", "principal", b"principal", "run", b"run", "stores", b"stores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "ended_duration", b"ended_duration", "excerpt", b"excerpt", "excerpt_is_whole", b"excerpt_is_whole", "fencing_token", b"fencing_token", "key", b"key", "max_log_followers", b"max_log_followers", "principal", b"principal", "run", b"run", "stores", b"stores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

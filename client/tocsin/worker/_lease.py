@@ -48,6 +48,7 @@ class Lease:
         timeout: attempt timeout in seconds; counts from `started`.
         begun: when its handler was called, or would have been; set on the handler's thread.
         finished: the handler has ended, and its end is not acknowledged yet.
+        failed: it has ended without success.
         dropped: it is over, and this process holds it no more.
     """
 
@@ -61,6 +62,7 @@ class Lease:
     started: float | None = None
     begun: float | None = None
     finished: bool = False
+    failed: bool = False
     dropped: bool = False
 
     @property

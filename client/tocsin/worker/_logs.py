@@ -194,6 +194,7 @@ class Uploader:
                 "offset": offset,
                 "data": base64.b64encode(data).decode(),
                 "last": entry.ended is not None and end == spool.size,
+                "failed": entry.lease.failed,
             }
             post = self._web_client().post_any
             try:

@@ -202,6 +202,7 @@ class Session:
         for end in ends:
             lease = end[0]
             key = lease.key
+            lease.failed = not isinstance(end[1], bytes)
             lease.finished = True
             running.pop(key, None)
             if is_usual or self._is_reported(key, end[1]):

@@ -32,6 +32,7 @@ from tocsin_node.api.metadata import (
 from tocsin_node.api.relay import Relay
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.access.redaction import redact
+from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.service.routing import Router, UnaryHandler
@@ -45,9 +46,16 @@ _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of the Tocsin services. The health service passes through unchanged."""
 
-    def __init__(self, router: Router, guard: Guard, relay: Relay | None = None) -> None:
+    def __init__(
+        self,
+        router: Router,
+        guard: Guard,
+        relay: Relay | None = None,
+        queue: CallQueue | None = None,
+    ) -> None:
         self.on_call: Callable[[], None] = lambda: None
         self._relay = relay
+        self._queue = queue
         self._guard = guard
         self._router = router
         self._wrapped: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
@@ -75,7 +83,10 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         # request INVALID_ARGUMENT, where gRPC would report INTERNAL.
         parse, encode = handler.request_deserializer, handler.response_serializer
         if handler.unary_unary is not None:
-            serve = self._unary(method, self._guard.protect(method, handler.unary_unary), parse)
+            unary = handler.unary_unary
+            if self._queue is not None:
+                unary = self._queue.wrap(method, unary)
+            serve = self._unary(method, self._guard.protect(method, unary), parse)
             return grpc.unary_unary_rpc_method_handler(serve, None, serialize)
         if handler.unary_stream is not None:
             serve = self._server_stream(method, handler.unary_stream, parse)

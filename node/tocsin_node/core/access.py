@@ -56,6 +56,9 @@ class NamespacePolicy(Record, frozen=True):
     max_fences: Annotated[int, Since(6)] = 0
     max_calendars: Annotated[int, Since(6)] = 0
     max_backfills: Annotated[int, Since(6)] = 0
+    max_watches: Annotated[int, Since(6)] = 0
+    max_log_followers: Annotated[int, Since(6)] = 0
+    max_queued_requests: Annotated[int, Since(6)] = 0
 
     def allows_fence(self, resource: str) -> bool:
         return resource.startswith((f"{self.name}/", *self.fence_prefixes))

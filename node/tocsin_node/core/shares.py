@@ -56,6 +56,14 @@ OUTPUTS = Resource("outputs", "outputs", _EVICT, "total_outputs", in_bytes=True)
 REQUEST_IDS = Resource("request_ids", "request ids", _EVICT)
 DEFINITION_EVENTS = Resource("definition_events", "access log events about definitions", _EVICT)
 RUN_EVENTS = Resource("run_events", "access log events about runs", _EVICT)
+WATCHES = Resource("watches", "watches", _REFUSE, quota="max_watches", replicated=False)
+LOG_FOLLOWERS = Resource(
+    "log_followers", "log followers", _REFUSE, quota="max_log_followers", replicated=False
+)
+QUEUED_REQUESTS = Resource(
+    "queued_requests", "queued requests", _REFUSE, quota="max_queued_requests", replicated=False
+)
+RUN_LOGS = Resource("run_logs", "run logs", _EVICT, in_bytes=True, replicated=False)
 
 RESOURCES = (
     JOBS,
@@ -70,6 +78,10 @@ RESOURCES = (
     REQUEST_IDS,
     DEFINITION_EVENTS,
     RUN_EVENTS,
+    WATCHES,
+    LOG_FOLLOWERS,
+    QUEUED_REQUESTS,
+    RUN_LOGS,
 )
 
 
@@ -122,3 +134,38 @@ class Holdings(dict[str, int]):
             self[namespace] = held
         else:
             self.pop(namespace, None)
+
+
+class LocalLimit:
+    """A refusing resource that one process counts. A holder is a namespace or `@principal`."""
+
+    def __init__(self, resource: Resource, limit: int) -> None:
+        self.resource = resource
+        self.limit = limit
+        self.held = Holdings()
+
+    @property
+    def is_full(self) -> bool:
+        return self.held.total >= self.limit
+
+    def refusal(self, holder: str, amount: int, quota: int) -> str:
+        """Why a holder may not add an amount; empty if it may. A quota of 0 means none."""
+        held = self.held[holder]
+        if quota and held + amount > quota:
+            most = self.resource.amount(quota)
+            return f"{_named(holder)} has reached its limit of {most} on this node"
+        if amount > room(limit=self.limit, total=self.held.total, held=held):
+            return f"{self._at_limit()}, and {_named(holder)} holds {held} of them"
+        return ""
+
+    def alarm(self) -> str:
+        return f"{self._at_limit()}; {_named(largest(self.held))} holds the most"
+
+    def _at_limit(self) -> str:
+        return f"this node is at its limit of {self.resource.amount(self.limit)}"
+
+
+def _named(holder: str) -> str:
+    if holder == "@":
+        return "the group of callers that name no namespace"
+    return f"principal {holder[1:]}" if holder.startswith("@") else f"namespace {holder}"

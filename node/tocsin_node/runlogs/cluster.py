@@ -46,6 +46,7 @@ class Position(Struct):
 class Chunk(Position):
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES)] = b""
     last: bool = False
+    failed: bool = False  # the attempt has ended without success
 
 
 class Page(Struct):
@@ -140,6 +141,8 @@ class ClusterLogs:
             chunk.offset,
             chunk.data,
             last=chunk.last,
+            job="/".join(found.run.split("/")[:2]),
+            failed=chunk.failed,
         )
 
     async def holding(self, token: str, at: Position) -> Holding:

@@ -3,6 +3,8 @@
     <folder>/<key>/<offset>    a segment: contiguous output from that decimal offset
     <folder>/<key>/by-<hash>   empty; names the principal that wrote the first chunk
     <folder>/<key>/end-<size>  empty; the log is complete at that size
+    <folder>/<key>/of-<hash>-<namespace>  empty; names the job and its namespace
+    <folder>/<key>/failed      empty; the attempt did not succeed
 
 Logs only grow at their end, so a repeated or late chunk changes nothing. Names and sizes are the
 only metadata, so a crash leaves a shorter log and nothing to repair.
@@ -15,8 +17,8 @@ import hashlib
 import os
 import re
 import shutil
+import sys
 import threading
-from collections import OrderedDict
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,6 +27,8 @@ import msgspec
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 from tocsin.errors import InvalidArgument, NotAllowed, Unavailable
 from tocsin_node.clock.clocks import HostClock
+from tocsin_node.core.model import namespace_of
+from tocsin_node.runlogs.index import Entry, LogIndex
 
 ABOVE_RAFT_MARGIN_BYTES = 1024**3
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
@@ -50,6 +54,9 @@ class Holding(msgspec.Struct):
     final_size: int | None = None
     idle_s: float | None = None  # since the last write
     owner: str = ""
+    namespace: str = ""
+    job: str = ""  # a hash of its name
+    failed: bool = False
 
     @property
     def end(self) -> int:
@@ -57,7 +64,7 @@ class Holding(msgspec.Struct):
 
 
 class Store:
-    """Keeps logs within their limits by deleting those that were written longest ago."""
+    """Keeps logs within their limits by deleting from the namespace that holds the most."""
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
         self._folder = folder
@@ -65,25 +72,35 @@ class Store:
         self._free_min = raft_margin_bytes + ABOVE_RAFT_MARGIN_BYTES
         self._limits = limits or Limits()
         self._lock = threading.Lock()
-        self._sizes: OrderedDict[str, int] = OrderedDict()  # least recently written first
-        self._total = 0
+        self._index = LogIndex()
         self._is_loaded = False
 
-    def append(self, key: str, principal: str, offset: int, data: bytes, *, last: bool) -> None:
-        """Stores a chunk. Raises Unavailable if the disk cannot take it."""
+    def append(
+        self,
+        key: str,
+        principal: str,
+        offset: int,
+        data: bytes,
+        *,
+        last: bool,
+        job: str,
+        failed: bool = False,
+    ) -> None:
+        """Stores a chunk of a log of `job`. Raises Unavailable if the disk cannot take it."""
         try:
             with self._lock:
                 self._load()
                 if shutil.disk_usage(self._folder.parent).free - len(data) < self._free_min:
                     raise Unavailable("less than 1 GiB is free above raft.disk_min_free")
                 try:
-                    self._append(key, principal, offset, data, last)
+                    held = self._open(key, principal, job)
+                    if held.final_size is None:
+                        if failed:
+                            (self._path(key) / "failed").touch()
+                        self._append(key, held, offset, data, last)
                 finally:
-                    self._account(key, self._cut_middle(key))
-                while (
-                    self._total > self._limits.total_bytes or len(self._sizes) > self._limits.logs
-                ):
-                    self._delete_oldest()
+                    self._index.put(key, _entry(self._cut_middle(key)))
+                self._evict()
         except OSError as error:
             raise Unavailable(f"cannot write the log: {error.strerror}") from error
 
@@ -98,6 +115,10 @@ class Store:
                         found.owner = entry.name
                     elif entry.name.startswith("end-"):
                         found.final_size = int(entry.name.removeprefix("end-"))
+                    elif entry.name.startswith("of-"):
+                        _, found.job, found.namespace = entry.name.split("-", 2)
+                    elif entry.name == "failed":
+                        found.failed = True
                     elif stat.st_size:
                         found.segments.append((int(entry.name), int(entry.name) + stat.st_size))
         found.segments.sort()
@@ -119,17 +140,18 @@ class Store:
     def expire(self) -> None:
         with self._lock:
             self._load()
-            while self._sizes:
-                idle_s = self.holding(next(iter(self._sizes))).idle_s
+            while key := self._index.oldest():
+                idle_s = self.holding(key).idle_s
                 if idle_s is not None and idle_s < self._limits.age_s:
                     return
-                self._delete_oldest()
+                self._delete(key)
 
     def _path(self, key: str) -> Path:
         assert _KEY.fullmatch(key), "a key is a SHA-256 that a node computed"
         return self._folder / key
 
-    def _append(self, key: str, principal: str, offset: int, data: bytes, last: bool) -> None:
+    def _open(self, key: str, principal: str, job: str) -> Holding:
+        """Creates a log, or checks that it is the principal's."""
         path, held = self._path(key), self.holding(key)
         owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
         if not held.owner:
@@ -138,8 +160,13 @@ class Store:
             (path / owner).touch()
         elif held.owner != owner:
             raise NotAllowed("the log belongs to another principal", reason="PERMISSION_DENIED")
-        if held.final_size is not None:
-            return
+        if not held.job:
+            digest = hashlib.sha256(job.encode()).hexdigest()[:16]
+            (path / f"of-{digest}-{namespace_of(job)}").touch()
+        return held
+
+    def _append(self, key: str, held: Holding, offset: int, data: bytes, last: bool) -> None:
+        path = self._path(key)
         if len(held.segments) >= SEGMENTS_MAX:
             raise InvalidArgument("the log has too many gaps", reason="INVALID_ARGUMENT")
         position, step = max(offset, held.end), self._limits.segment_bytes
@@ -161,13 +188,15 @@ class Store:
                 held.segments.remove(segment)
         return held
 
-    def _account(self, key: str, held: Holding) -> None:
-        self._total += _disk_bytes(held) - self._sizes.pop(key, 0)
-        self._sizes[key] = _disk_bytes(held)
+    def _evict(self) -> None:
+        index = self._index
+        while index.sizes.total > self._limits.total_bytes:
+            self._delete(index.victim(index.sizes))
+        while index.counts.total > self._limits.logs:
+            self._delete(index.victim(index.counts))
 
-    def _delete_oldest(self) -> None:
-        key, size = self._sizes.popitem(last=False)
-        self._total -= size
+    def _delete(self, key: str) -> None:
+        self._index.remove(key)
         shutil.rmtree(self._path(key), ignore_errors=True)
 
     def _load(self) -> None:
@@ -178,12 +207,14 @@ class Store:
             _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
         ):
             held = self.holding(key)
-            found.append(
-                (self._clock.wall_ms() / 1000 - (held.idle_s or 0.0), key, _disk_bytes(held))
-            )
-        self._sizes = OrderedDict((key, size) for _, key, size in sorted(found))
-        self._total, self._is_loaded = sum(self._sizes.values()), True
+            found.append((self._clock.wall_ms() / 1000 - (held.idle_s or 0.0), key, _entry(held)))
+        for _, key, entry in sorted(found):
+            self._index.put(key, entry)
+        self._is_loaded = True
 
 
-def _disk_bytes(held: Holding) -> int:
-    return BLOCK_BYTES * (1 + sum(-((start - end) // BLOCK_BYTES) for start, end in held.segments))
+def _entry(held: Holding) -> Entry:
+    blocks = 1 + sum(-((start - end) // BLOCK_BYTES) for start, end in held.segments)
+    return Entry(
+        BLOCK_BYTES * blocks, sys.intern(held.namespace), sys.intern(held.job), held.failed
+    )

@@ -9,7 +9,9 @@ from tocsin._transport.addresses import is_loopback
 from tocsin.v1 import log_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
+from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
+from tocsin_node.core.rules import capacity
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
@@ -52,6 +54,7 @@ def _locate(
     response.key = hashlib.sha256(identity.encode()).hexdigest()
     response.run, response.attempt = name, attempt.number
     response.fencing_token = attempt.fencing_token
+    response.max_log_followers = capacity.quota(state, shares.LOG_FOLLOWERS, namespace_of(name))
     if attempt.outcome and not request.write:
         ended_ms = replica.clock.now_ms() - attempt.end_time.ToMilliseconds()
         response.ended_duration.FromMilliseconds(max(0, ended_ms))

@@ -21,7 +21,7 @@ from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine
+from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.result import Reason, Rejected
@@ -45,6 +45,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.node_limit import NodeLimit, holder
 
 HEARTBEAT_MS = 2_000  # of silent watches; promised at least every 5 s
 # A pause after each change that is noticed, so that those of a burst travel in one frame.
@@ -76,6 +77,7 @@ class RunService:
         self._dispatcher = dispatcher
         self._sweeps = Sweeps(replica, slices)
         self._watches: set[_Watch] = set()
+        self._watch_limit = NodeLimit(replica, shares.WATCHES, WATCHES_MAX)
         self._closed = False
         replica.subscribe(self._on_changes)
 
@@ -304,21 +306,17 @@ class RunService:
         if request.from_revision < 0:
             faults.expected("from_revision", request.from_revision, "0, or a revision")
         faults.refuse_if_any()
-        if len(self._watches) >= WATCHES_MAX:
-            raise RequestError(
-                "OVERLOADED",
-                f"this node is at its limit of {WATCHES_MAX} watches; try another node",
-            )
         self._refuse_undone(request.from_revision)
         watch = _Watch(
             context.caller.narrow(parent), wanted, request.from_revision, asyncio.Event()
         )
-        self._watches.add(watch)
-        try:
-            async for frame in self._frames(watch):
-                yield frame
-        finally:
-            self._watches.discard(watch)
+        with self._watch_limit.hold(holder(context.caller, parent.namespace)):
+            self._watches.add(watch)
+            try:
+                async for frame in self._frames(watch):
+                    yield frame
+            finally:
+                self._watches.discard(watch)
 
     def _refuse_undone(self, revision: int) -> None:
         """A restore undoes changes, which no watch from before it would hear of."""

@@ -23,6 +23,7 @@ from tocsin._transport.channel import Nodes, Pool, Stubs, open_channel
 from tocsin._transport.retry import Failure
 from tocsin.errors import Overloaded
 from tocsin.v1 import access_pb2
+from tocsin_node.runtime.turns import Turns
 from tocsin_node.web.settings import Settings
 
 CALLS_MAX = 16
@@ -37,7 +38,7 @@ class Backend:
     """The cluster's API. The type of a request selects its method. Failures raise ApiError."""
 
     def __init__(self, settings: Settings) -> None:
-        self._slots = asyncio.Semaphore(CALLS_MAX)
+        self._slots = Turns(CALLS_MAX)  # by token
         self._leader = _SharedPool(settings, self._slots)
         self._followers = _FollowerPool(settings, self._slots)
 
@@ -71,7 +72,7 @@ class Backend:
         if token:  # An invalid one must not hold a slot while it is throttled.
             await self.call(token, access_pb2.WhoAmIRequest(), follower=True)
         opened = self._followers.stream(_method(request().DESCRIPTOR), request, within=TIMEOUT_S)
-        slot: contextlib.AbstractAsyncContextManager[None] = self._slot()
+        slot: contextlib.AbstractAsyncContextManager[None] = self._slot(token)
         async with contextlib.aclosing(cast("AsyncGenerator[Any, None]", opened)) as messages:
             while True:
                 async with slot:
@@ -85,23 +86,23 @@ class Backend:
         await self._followers.close()
 
     @contextlib.asynccontextmanager
-    async def _slot(self) -> AsyncIterator[None]:
+    async def _slot(self, token: str) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                await self._slots.acquire()
+                await self._slots.acquire(token)
         except TimeoutError:
             raise Overloaded(_BUSY, reason="OVERLOADED") from None
         try:
             yield
         finally:
-            self._slots.release()
+            self._slots.release(token)
 
 
 class _SharedPool(Pool):
     """A pool whose calls carry the current user's token."""
 
-    def __init__(self, settings: Settings, slots: asyncio.Semaphore) -> None:
-        super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id))
+    def __init__(self, settings: Settings, slots: Turns) -> None:
+        super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id), queued=False)
         self.tells = False
         self._slots = slots
         self._read_ca = settings.ca
@@ -115,22 +116,25 @@ class _SharedPool(Pool):
         """Learns of added and removed nodes. That needs a token, so it follows a user's call."""
         if self._read_ca and time.monotonic() >= self._discover_at:
             self._discover_at = time.monotonic() + DISCOVER_EVERY_S
-            async with self._slots:
+            async with self._slots.slot(_token.get()):
                 await self._discover()
 
     async def _try(
         self, method: Any, request: Any, node: str, within: float, *, pinned: bool
     ) -> Any:
         """Holds no slot between tries, so throttled invalid tokens cannot occupy them all."""
+        deadline = time.monotonic() + within
         try:
             async with asyncio.timeout(within):
-                await self._slots.acquire()
+                await self._slots.acquire(_token.get())
         except TimeoutError:
             return Failure(node, self.nodes[node], "RESOURCE_EXHAUSTED", "OVERLOADED", _BUSY)
         try:
-            return await super()._try(method, request, node, within, pinned=pinned)
+            return await super()._try(
+                method, request, node, deadline - time.monotonic(), pinned=pinned
+            )
         finally:
-            self._slots.release()
+            self._slots.release(_token.get())
 
     def _refresh_credentials(self) -> None:
         if self._read_ca and (ca := self._read_ca()) != self._ca:

@@ -20,9 +20,13 @@ from starlette.routing import Route
 
 from tocsin._log_chunk import LogChunk
 from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, POLL_S, READ_PATH
-from tocsin.v1.log_pb2 import LocateLogRequest
+from tocsin.errors import Overloaded
+from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
+from tocsin_node.core import shares
+from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.cluster import MEMBER_PATH, Chunk, ClusterLogs, Offset, Position
 from tocsin_node.runlogs.store import Store
+from tocsin_node.runtime.turns import Turns
 from tocsin_node.web import events, guards
 from tocsin_node.web.sessions import token_of
 from tocsin_node.web.settings import Settings
@@ -31,6 +35,7 @@ PATH = "/v1/logs"
 EXPIRE_EVERY_S = 600.0
 CALLS_MAX = 16  # per endpoint that carries chunks, which bounds their memory
 BODY_TIMEOUT_S = 10.0
+FOLLOWERS_MAX = 2_000  # 125 % of this and of the watches still leaves connections for requests
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +51,33 @@ class Query(msgspec.Struct, forbid_unknown_fields=True):
     format: Literal["text", "events"] = "text"
 
 
+class Followers:
+    """Shares the open log responses between namespaces. Each holds a connection."""
+
+    def __init__(self) -> None:
+        self._limit = shares.LocalLimit(shares.LOG_FOLLOWERS, FOLLOWERS_MAX)
+        self._warned = False
+
+    async def count(
+        self, found: LocateLogResponse, parts: AsyncGenerator[bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
+        """Passes a response through, or raises Overloaded in place of its first part."""
+        limit, namespace = self._limit, namespace_of(found.run)
+        if problem := limit.refusal(namespace, 1, found.max_log_followers):
+            if limit.is_full and not self._warned:
+                self._warned = True
+                log.warning("%s", limit.alarm())
+            raise Overloaded(problem, reason="OVERLOADED", metadata={"limit": limit.resource.name})
+        limit.held.add(namespace, 1)
+        try:
+            async with contextlib.aclosing(parts):
+                async for part in parts:
+                    yield part
+        finally:
+            limit.held.add(namespace, -1)
+            self._warned &= 2 * limit.held.total > limit.limit
+
+
 @contextlib.asynccontextmanager
 async def running(app: Starlette) -> AsyncIterator[None]:
     """Provides `app.state.logs`, and deletes expired logs meanwhile."""
@@ -55,7 +87,8 @@ async def running(app: Starlette) -> AsyncIterator[None]:
         folder = config.node_data_dir(settings.node_id) / "logs"
         store = Store(folder, config.raft.disk_min_free_bytes)
         expiry = asyncio.create_task(_expire(store))
-    app.state.log_slots = {route.path: asyncio.Semaphore(CALLS_MAX) for route in ROUTES}
+    app.state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
+    app.state.log_followers = Followers()
     app.state.logs = ClusterLogs(
         app.state.backend.call,
         lambda: settings.ca().decode() if settings.ca else "",
@@ -96,11 +129,13 @@ async def _read(request: Request) -> Response:
     elif query.tail:
         at.offset = max(at.offset, (await logs.read(token, at)).size - query.tail)
     chunks = _chunks(logs, token, at, query.follow or found.HasField("ended_duration"))
+    followers: Followers = request.app.state.log_followers
     if query.format == "events":
-        return await events.stream(_events(chunks))
+        return await events.stream(followers.count(found, _events(chunks)))
     file = re.sub(r"[^A-Za-z0-9._-]", "_", f"{found.run}.{found.attempt}.log")
     headers = {"Content-Disposition": f'attachment; filename="{file}"'} if query.download else {}
-    return await events.stream((bytes(chunk) async for chunk in chunks), "text/plain", headers)
+    parts = followers.count(found, (bytes(chunk) async for chunk in chunks))
+    return await events.stream(parts, "text/plain", headers)
 
 
 async def _chunks(
@@ -146,7 +181,7 @@ def _call(
     async def endpoint(request: Request) -> Response:
         token, state = token_of(request), request.app.state
         await state.logs.admit(token)  # first, so that strangers cannot occupy the slots
-        async with state.log_slots[path]:
+        async with state.log_slots[path].slot(token):
             try:
                 async with asyncio.timeout(BODY_TIMEOUT_S):
                     body = await guards.read_body(request, 2 * CHUNK_BYTES)

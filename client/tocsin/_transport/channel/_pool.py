@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 from google.rpc import status_pb2
 
-from tocsin._transport import discovery
+from tocsin._transport import call_queue, discovery
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
 from tocsin._transport.channel._grpc import (
@@ -73,6 +73,7 @@ class Pool:
         nodes: API address by node id.
         uniform: source of jitter, of the shape of `random.uniform`.
         dial: makes a channel to an address; None: over the network.
+        queued: whether to bound the calls in flight. False for a caller that does so itself.
     """
 
     def __init__(
@@ -81,8 +82,11 @@ class Pool:
         *,
         uniform: Callable[[float, float], float] = random.uniform,
         dial: Callable[[str], grpc.aio.Channel] | None = None,
+        queued: bool = True,
     ) -> None:
         self.nodes = dict(nodes)
+        self._queued = queued
+        self._queue: call_queue.CallQueue | None = None
         self._cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
         self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
         self._in_use = self.credentials.current() if self.credentials else None
@@ -117,6 +121,8 @@ class Pool:
     ) -> _Resp:
         """Makes one call, repeated as `_retry` says until it is answered or `within` seconds pass.
 
+        That time includes waiting behind this pool's other calls, unless a node is named.
+
         Args:
             request: sent unchanged on each try, so a change keeps its request id.
             node: ask this node only; the first failure is then raised.
@@ -129,33 +135,47 @@ class Pool:
         """
         refuse_too_large(request)
         deadline = (time.monotonic() if since is None else since) + within
+        self._check_owner()
+        queue = self._queue if node is None else None
+        entered: float | None = None
         retry = Retry(self._uniform)
         avoid: str | None = None
-        while True:
-            if failed is None:
-                target = node or await self.choose(avoid, within=deadline - time.monotonic())
-                left = min(deadline - time.monotonic(), _retry.TRY_TIMEOUT)
-                result = await self._try(method, request, target, left, pinned=node is not None)
-            else:
-                result, failed = failed, None
-            if not isinstance(result, Failure):
-                return result
-            again = retry.next(result) if node is None else None
-            if again is None:
-                error = self._final(result, request, node, min(within, _retry.TRY_TIMEOUT))
-                error.may_have_taken_effect = _retry.may_have_taken_effect(
-                    retry.failures, _request_id(request)
-                )
-                raise error
-            if time.monotonic() + again.pause >= deadline:
-                raise _retry.out_of_time(
-                    retry.failures,
-                    what=_method_name(request),
-                    timeout=within,
-                    request_id=_request_id(request),
-                )
-            avoid = self.take_hint(result, again)
-            await asyncio.sleep(again.pause)
+        try:
+            while True:
+                if failed is None:
+                    if queue is not None and entered is None:
+                        if not await queue.enter(deadline, within):
+                            break
+                        entered = time.monotonic()
+                    target = node or await self.choose(avoid, within=deadline - time.monotonic())
+                    left = deadline - time.monotonic()
+                    result = await self._try(method, request, target, left, pinned=node is not None)
+                else:
+                    result, failed = failed, None
+                again = retry.next(result) if isinstance(result, Failure) and not node else None
+                if queue is not None:
+                    queue.failure = retry.failures[-1] if again else None
+                if not isinstance(result, Failure):
+                    return result
+                if again is None:
+                    error = self._final(result, request, node, min(within, _retry.TRY_TIMEOUT))
+                    error.may_have_taken_effect = _retry.may_have_taken_effect(
+                        retry.failures, _request_id(request)
+                    )
+                    raise error
+                if time.monotonic() + again.pause >= deadline:
+                    break
+                avoid = self.take_hint(result, again)
+                await asyncio.sleep(again.pause)
+        finally:
+            if queue is not None and entered is not None:
+                queue.leave(time.monotonic() - entered)
+        what = _method_name(request)
+        if queue is not None and not retry.failures:
+            raise queue.expired(what, within)
+        raise _retry.out_of_time(
+            retry.failures, what=what, timeout=within, request_id=_request_id(request)
+        )
 
     async def stream(
         self,
@@ -355,6 +375,7 @@ class Pool:
             if self._dial_address is None:
                 Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._links, self._retired = owner, {}, []
+            self._queue = call_queue.CallQueue(call_queue.IN_FLIGHT_MAX) if self._queued else None
             self._discovery = None
 
     async def _discover(self) -> None:
@@ -452,6 +473,9 @@ class Pool:
         pinned: bool,
     ) -> _Resp | Failure:
         link = self._link(node)
+        watched = link.is_watched and not pinned
+        if not watched:
+            within = min(within, _retry.TRY_TIMEOUT)
         link.calls += 1
         try:
             call = method(link.stubs)(
@@ -459,7 +483,7 @@ class Pool:
                 timeout=max(within, 0.001),
                 metadata=(*self._metadata(), *self._first_sent(request)),
             )
-            async with contextlib.nullcontext() if pinned else link.waiting():
+            async with link.waiting(limited=True) if watched else contextlib.nullcontext():
                 response = await call
             link.succeeded()
             self._learn_from(link, await call.initial_metadata(), await call.trailing_metadata())
@@ -467,6 +491,8 @@ class Pool:
             return self._decode(node, error)
         except Superseded:
             return self._superseded(node)
+        except TimeoutError:
+            return self._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
         finally:
             link.calls -= 1
         return response

@@ -68,6 +68,9 @@ class Stream(Generic[_Req, _Resp]):
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
 
+    def reaches_live_leader(self) -> bool:
+        return self._link.is_live_leader()
+
     def unneeded_relay(self) -> Failure | None:
         """The reason to end this stream if it is relayed and the leader has become reachable."""
         if self._relayed and self._pool.leader != self.node and self._pool.reaches_leader():

@@ -1,0 +1,68 @@
+"""Bounds the unary calls that a node handles at once. The others wait in turns per principal.
+
+A call waits on the node that handles it, after its permission was checked, so nobody can use up
+another namespace's share. Streams do not wait here, and so neither do heartbeats and reports.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from google.protobuf.message import Message
+
+from tocsin_node.admission import RequestError
+from tocsin_node.core import shares
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.turns import Turns
+from tocsin_node.service.access.caller import ANONYMOUS
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.methods import Method
+from tocsin_node.service.node_limit import NodeLimit, holder
+from tocsin_node.service.routing import UnaryHandler
+
+RUNNING_MAX = 256
+RUNNING_EACH_MAX = 64  # of one principal
+QUEUED_MAX = 10_000
+UNIT_BYTES = 16 * 1024  # a request counts once more for each, which bounds the queue's memory
+MARGIN_S = 0.25  # a call that has less time left would expire while it is handled
+
+# Clients use these to tell a slow leader from a lost one, and operators to repair the cluster.
+_NEVER_QUEUED = "ClusterService/"
+
+
+class CallQueue:
+    """The unary calls of one node."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._turns = Turns(RUNNING_MAX, RUNNING_EACH_MAX)
+        self._queued = NodeLimit(replica, shares.QUEUED_REQUESTS, QUEUED_MAX)
+
+    def wrap(self, method: Method, handler: UnaryHandler) -> UnaryHandler:
+        if method.name.startswith(_NEVER_QUEUED):
+            return handler
+
+        async def queued(request: Message, context: CallContext) -> Message:
+            caller = context.caller
+            if caller is ANONYMOUS:  # Without principals, namespaces take turns.
+                taker = namespace = next(iter(method.permission.namespaces(request)), "")
+            else:
+                taker, namespace = caller.name, context.namespace
+            if not self._turns.try_acquire(taker):
+                with self._queued.hold(
+                    holder(caller, namespace), 1 + request.ByteSize() // UNIT_BYTES
+                ):
+                    await self._wait(taker, context.timeout_s())
+            try:
+                return await handler(request, context)
+            finally:
+                self._turns.release(taker)
+
+        return queued
+
+    async def _wait(self, taker: str, left_s: float) -> None:
+        try:
+            async with asyncio.timeout(left_s - min(MARGIN_S, left_s / 4)):
+                await self._turns.acquire(taker)
+        except TimeoutError:
+            message = "request not applied: its deadline came while it waited behind other calls"
+            raise RequestError("OVERLOADED", message) from None

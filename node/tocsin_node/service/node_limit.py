@@ -1,0 +1,45 @@
+"""Shares a limit of one node between namespaces, by the rule of core/shares.py."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from tocsin_node.admission import RequestError
+from tocsin_node.core import shares
+from tocsin_node.core.rules import capacity
+from tocsin_node.replica import Replica
+from tocsin_node.service.access.caller import ALL, Caller, Role
+
+
+def holder(caller: Caller, namespace: str) -> str:
+    """Whose share a call uses: the namespace that it names, the caller's only one, or its own."""
+    if namespace and namespace != ALL:
+        return namespace
+    readable = caller.scopes[Role.VIEWER]
+    return next(iter(readable)) if len(readable) == 1 and ALL not in readable else f"@{caller.name}"
+
+
+class NodeLimit:
+    """A refusing resource that each node counts for itself. It raises an alarm while it is full."""
+
+    def __init__(self, replica: Replica, resource: shares.Resource, limit: int) -> None:
+        self._replica = replica
+        self._limit = shares.LocalLimit(resource, limit)
+        replica.alarms.add(resource.name, self._alarms)
+
+    @contextlib.contextmanager
+    def hold(self, holder: str, amount: int = 1) -> Iterator[None]:
+        """Counts an amount for the length of the block. Raises RequestError if there is no room."""
+        limit = self._limit
+        quota = capacity.quota(self._replica.state, limit.resource, holder)
+        if problem := limit.refusal(holder, amount, quota):
+            raise RequestError("OVERLOADED", problem, detail={"limit": limit.resource.name})
+        limit.held.add(holder, amount)
+        try:
+            yield
+        finally:
+            limit.held.add(holder, -amount)
+
+    def _alarms(self) -> list[str]:
+        return [self._limit.alarm()] if self._limit.is_full else []
