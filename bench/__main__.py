@@ -185,6 +185,16 @@ MEASUREMENTS = [
         times=5,
     ),
     Measurement(
+        "overload",
+        {
+            "time_ratio": Asked(12),
+            "failed": NONE,
+            "succeeded_in_half_the_time": None,
+            "slowdown": Asked(5),
+        },
+        small="--calls 3000 --rounds 1",
+    ),
+    Measurement(
         "propose",
         {
             "calls_per_s": at_least(6_000),

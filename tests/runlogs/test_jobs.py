@@ -14,6 +14,7 @@ from tests.support.api import until
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, NotFound, RetryPolicy, RunState, Worker
 from tocsin.workers.shell import create_shell_worker
+from tocsin_node.runlogs.store import Store
 
 
 @pytest.fixture
@@ -138,3 +139,12 @@ async def test_the_logs_page(site):
     assert (site.folder / "steps.log").read_bytes() == output[-21:]
     (site.folder / "read.py").write_text(block("guide/logs.md", "read_log"))
     assert (await site.shell("python read.py"))[:2] == (0, output[-21:])
+
+
+@pytest.mark.parametrize("code", [0, 1])
+async def test_a_stored_log_records_its_namespace_and_whether_it_failed(site, code):
+    await start(site, f"seq 9000; exit {code}", name="team/job")
+    await until(lambda: any(list(log.glob("end-*")) for log in site.logs_on("n1")))
+    (log,) = site.logs_on("n1")
+    held = Store(log.parent, 0).holding(log.name)
+    assert (held.namespace, held.failed) == ("team", bool(code))

@@ -96,7 +96,7 @@ class Client:
         endpoints: API addresses as `host:port`, in a list or separated by commas, or the path of a
             cluster file. Default: the first that exists of `$TOCSIN_ENDPOINTS`, the addresses in
             the credential file, the `tocsin dev` node of this directory, and `./cluster.yaml`.
-        timeout: Seconds allowed for each call, including its retries.
+        timeout: Seconds allowed for each call, including retries and any wait behind other calls.
         credentials: The path of a secured cluster's credential file. Default:
             `$TOCSIN_CREDENTIALS`. Changes to the file take effect within a second.
 
