@@ -16,7 +16,11 @@ def test_an_export_reads_back_with_only_active_tokens():
     token = Token("a" * 64, "null", datetime(2035, 1, 1, tzinfo=UTC))
     policy = AccessPolicy(
         (Principal("null", ("viewer:*",)),),
-        (NamespacePolicy("007", ("no",), ("s3/",), 1, 2), NamespacePolicy("default")),
+        (
+            NamespacePolicy("007", ("no",), ("s3/",), 1, 2),
+            NamespacePolicy("default"),
+            NamespacePolicy("full", (), (), 1, 2, 0, 1 << 40, 4, 5, 6, 7),
+        ),
         (token,),
     )
     stored = [replace(token, status=status) for status in ("active", "revoked", "suspended")]
@@ -32,6 +36,10 @@ def test_an_export_reads_back_with_only_active_tokens():
         ("[a]", "expected a mapping"),
         ("teams: {}", "unknown key"),
         ("namespaces: {a: {max_jobs: -1}}", "namespaces.a.max_jobs"),
+        ("namespaces: {a: {max_priority: 10}}", "expected 0 to 9"),
+        ("namespaces: {a: {max_payload_bytes: 5MB}}", "namespaces.a.max_payload_bytes"),
+        ("namespaces: {a: {max_checkpoint_bytes: 1025GiB}}", "at most 1024GiB"),
+        ("namespaces: {a: {max_checkpoint_bytes: ²}}", "expected a size"),
         ("principals: {a: {roles: [editor: b]}}", "principals.a.roles"),
         ("principals: {a: {tokens: [abc]}}", "token hash"),
         ("principals: {a: {tokens: [{expires: soon}]}}", "soon"),

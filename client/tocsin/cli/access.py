@@ -226,7 +226,7 @@ def plan(settings: Settings, /) -> None:
 def log(settings: Settings, /, *, after: int | None, admin: bool, follow: bool) -> None:
     """Print the access log, oldest first. With -o json, each event is one line.
 
-    Where events have been evicted, a note on stderr and the field `follows_gap` report it.
+    Where events have been evicted, a note on stderr and the field `followsGap` report it.
 
     \b
     Examples:

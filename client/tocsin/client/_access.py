@@ -9,8 +9,17 @@ from datetime import datetime
 from tocsin._convert import access as convert
 from tocsin._transport.credentials import new_token, token_hash
 from tocsin._transport.retry import new_request_id
-from tocsin.access import AccessEvent, AccessPolicy, Identity, IssuedToken, Principal, Token
+from tocsin.access import (
+    AccessEvent,
+    AccessPolicy,
+    Identity,
+    IssuedToken,
+    NamespacePolicy,
+    Principal,
+    Token,
+)
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.errors import FailedPrecondition
 from tocsin.v1 import access_pb2
 
 FOLLOW_INTERVAL_S = 1.0
@@ -20,6 +29,13 @@ def generate_token(principal: str, expire_time: datetime | None = None) -> Issue
     """A token that becomes valid once it is applied."""
     secret = new_token()
     return IssuedToken(Token(token_hash(secret).hex(), principal, expire_time), secret)
+
+
+def _has_newer_settings(policy: NamespacePolicy) -> bool:
+    """Whether a policy sets anything that release 0.2.0 does not know."""
+    return policy != NamespacePolicy(
+        policy.name, policy.queues, policy.fence_prefixes, policy.max_jobs, policy.max_pending_runs
+    )
 
 
 class AccessCalls(ServiceCalls):
@@ -51,6 +67,8 @@ class AccessCalls(ServiceCalls):
         Returns:
             A description of each change.
         """
+        if any(map(_has_newer_settings, policy.namespaces)):
+            await self._require_newer_settings()
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
         request.request_id = request_id or new_request_id()
@@ -58,6 +76,17 @@ class AccessCalls(ServiceCalls):
             lambda s: s.access.ApplyAccess, request, within=self.timeout
         )
         return list(response.changes)
+
+    async def _require_newer_settings(self) -> None:
+        """Fails if the leader runs a release that would silently ignore them."""
+        probe = access_pb2.ApplyAccessRequest(validate_only=True, request_id=new_request_id())
+        response = await self._pool.call(lambda s: s.access.ApplyAccess, probe, within=self.timeout)
+        if response.supported_schema < 6:
+            raise FailedPrecondition(
+                "the leader supports only the quotas max_jobs and max_pending_runs, and no "
+                "max_priority; upgrade every node first",
+                reason="SCHEMA_TOO_OLD",
+            )
 
     async def get_access(self) -> AccessPolicy:
         """Returns all principals, namespace policies and non-root tokens. Needs the admin role."""

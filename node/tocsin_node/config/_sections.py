@@ -324,7 +324,7 @@ class LimitsConfig(Section):
     total_outputs_bytes: Total = Field(
         default=None,
         alias="total_outputs",
-        description="History: total size of run outputs; the oldest are dropped first. "
+        description="History: total size of run outputs; the largest namespace loses its oldest. "
         "New clusters start with 128MiB, upgraded ones with no limit.",
     )
     total_payloads_bytes: Total = Field(

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 
-from tocsin._input import durations
+from tocsin._input import durations, sizes
 from tocsin._input.tree import shown
 from tocsin._transport.addresses import join_address
 from tocsin._transport.credentials import format_hash, parse_hash
@@ -31,10 +31,10 @@ def duration_ms(value: object) -> int:
 
 def size_bytes(value: object) -> int:
     """Reads a size with its unit ("256KiB") as bytes, at least 1."""
-    found = _SIZE.fullmatch(value) if isinstance(value, str) else None
-    if found is None or int(found[1]) < 1:
+    size = sizes.size_bytes(value)
+    if not size:
         raise ValueError(mismatch(value, "a size with a unit such as 512B, 256KiB, 1MiB"))
-    return int(found[1]) * SIZE_UNITS_BYTES[found[2]]
+    return size
 
 
 def whole_number(value: object) -> int:
@@ -45,8 +45,7 @@ def whole_number(value: object) -> int:
 
 
 DURATION_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": DAY_MS}
-_SIZE = re.compile(r"([0-9]{1,12})(B|KiB|MiB|GiB)")
-SIZE_UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
+SIZE_UNITS_BYTES = sizes.UNITS_BYTES
 DIGITS = re.compile(r"[0-9]{1,15}")
 _INDEX = re.compile(r"[0-9]{1,19}")
 _NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")

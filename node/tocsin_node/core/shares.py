@@ -112,8 +112,21 @@ def largest(held: Mapping[str, int]) -> str:
 
     This reads every namespace. To evict repeatedly, use `store.ranking.Ranking`.
     """
-    most = max(held.values(), default=0)
-    return min((name for name, amount in held.items() if amount == most), default="")
+    return min(((-held[name], name) for name in held), default=(0, ""))[1]
+
+
+def is_full(resource: Resource, *, limit: int, total: int) -> bool:
+    """Bytes count as full from 98 %, because a large write fails before the limit is reached."""
+    return 0 < (limit - limit // 50 if resource.in_bytes else limit) <= total
+
+
+def full_alarm(resource: Resource, held: Mapping[str, int]) -> str:
+    """The alarm for a full refusing resource. It omits the usage, so that its text is stable."""
+    setting = f" (limits.{resource.setting})" if resource.setting else ""
+    how = "at least 98 % used" if resource.in_bytes else "reached"
+    return (
+        f"the limit on {resource.label}{setting} is {how}; namespace {largest(held)} holds the most"
+    )
 
 
 class Holdings(dict[str, int]):

@@ -1,6 +1,7 @@
 """Logs the cluster's byte limits: the leader's settings, or the defaults in a new cluster.
 
 A cluster created before these limits existed gets no defaults, so that an upgrade drops nothing.
+The alarm for every replicated limit that is full is registered here too.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from msgspec.structs import asdict
 
 from tocsin_node.core.command import SetByteLimits
 from tocsin_node.core.model import ByteLimits
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.rules.eviction import has_excess_output
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
@@ -56,6 +58,7 @@ class ByteLimitKeeper(LeaderLoop):
         self._replica = replica
         self._schema = replica.state.schema
         replica.subscribe(self._on_changes)
+        replica.alarms.add("limits", lambda: capacity.alarms(replica.state), leader_only=True)
 
     def _on_changes(self, changes: Changes) -> None:
         if changes.state.schema != self._schema:

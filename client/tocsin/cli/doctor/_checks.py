@@ -22,6 +22,7 @@ _ALARM_FIXES = {
     "clock": _CLOCK_FIX,
     "tzdata": "run tocsin cluster tzdata plan, then tocsin cluster tzdata apply",
     "root_admins": "correct the node's cluster file, and run tocsin config validate",
+    "limits": "reduce the named namespace's usage or give it a quota, or raise the limit",
     "planning": "tocsin job list --filter alert=true shows the jobs",
     "replication": "check the named node's log and disk; rejoin it if its data is damaged",
 }

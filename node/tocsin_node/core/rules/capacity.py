@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from tocsin_node.core import shares
-from tocsin_node.core.model import WideKind, namespace_of
+from tocsin_node.core.model import Job, WideKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.shares import Resource
 from tocsin_node.core.store import access as access_store
@@ -17,6 +17,7 @@ from tocsin_node.core.store.state import State
 CALENDARS_MAX = 10_000
 BACKFILLS_MAX = 100  # active ones
 UNLIMITED = 1 << 62
+SUSPENDED = "scheduling is suspended for every namespace, because too many runs are pending"
 
 
 class Share(NamedTuple):
@@ -144,7 +145,7 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
     if resource is not shares.JOBS:
         return own
     general = state.limits.jobs_per_namespace
-    if state.schema >= 6 and general == state.limits.jobs:
+    if state.schema >= 6 and general >= state.limits.jobs:
         return own  # the default, which only repeats the cluster's limit
     return min(own or general, general)
 
@@ -215,3 +216,29 @@ def must_coalesce(state: State, namespace: str) -> bool:
         return False
     own = share(state, shares.PENDING_RUNS, namespace)
     return shares.is_large(limit=own.limit, held=own.held) or 0 < own.quota <= own.held
+
+
+def firing_note(state: State, job: Job) -> str:
+    """How the limit on pending runs changes a job's firing now; "" if it does not."""
+    if job.paused or job.next_time_ms is None:
+        return ""
+    if firing_room(state) <= 0:
+        return f"{SUSPENDED} (limits.pending_runs)"
+    namespace = namespace_of(job.name)
+    if not must_coalesce(state, namespace):
+        return ""
+    held = holdings(state, shares.PENDING_RUNS)[namespace]
+    return (
+        f"limits.pending_runs is reached and namespace {namespace} has {held} pending runs, so a "
+        "waiting run covers new occurrences and triggers are rejected"
+    )
+
+
+def alarms(state: State) -> Iterator[str]:
+    """One alarm for each refusing resource that is full. For evicting ones, that is normal."""
+    for resource, meter in _METERS.items():
+        is_full = shares.is_full(resource, limit=meter.limit(state), total=meter.total(state))
+        if is_full and resource.when_full is shares.WhenFull.REFUSE:
+            yield shares.full_alarm(resource, meter.held(state))
+    if firing_room(state) <= 0:
+        yield SUSPENDED

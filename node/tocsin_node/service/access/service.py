@@ -12,6 +12,7 @@ from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.access import TOKEN_ID_LENGTH, Token
+from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
 from tocsin_node.replica import Replica
@@ -62,8 +63,9 @@ class AccessService(ServiceBase):
         await self._fresh(False, context)
         if (rejected := rules.cannot_apply(self._replica.state, command)) is not None:
             raise status.of_rejected(rejected)
-        changes = rules.plan(self._replica.state, command)
-        return access_pb2.ApplyAccessResponse(changes=[change.text for change in changes])
+        self._require_schema(required_schema(command.namespaces))
+        changes = [change.text for change in rules.plan(self._replica.state, command)]
+        return access_pb2.ApplyAccessResponse(changes=changes, supported_schema=commands.SCHEMA)
 
     async def ListAccess(  # noqa: N802
         self, request: access_pb2.ListAccessRequest, context: CallContext

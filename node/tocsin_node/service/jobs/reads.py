@@ -11,6 +11,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.rules import capacity
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import explain, instants_of
@@ -82,7 +83,8 @@ class JobReads(ServiceBase):
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
         proto = _convert.job(self._replica.state, job)
-        proto.waits_for = self._oldest_waits_for(name)
+        reasons = self._oldest_waits_for(name), capacity.firing_note(self._replica.state, job)
+        proto.waits_for = "; ".join(filter(None, reasons))
         dependants = self._replica.state.dependants.get(name, ())
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
         return job_pb2.GetJobResponse(job=proto, dependants=after)
