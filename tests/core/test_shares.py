@@ -369,6 +369,21 @@ def test_one_entry_spares_a_bounded_number_of_runs(monkeypatch):
     assert progress == [(7, 20), (14, 20), (15, 15)]
 
 
+@each_of([shares.FINISHED_RUNS, shares.OUTPUTS])
+def test_one_entry_searches_a_bounded_number_of_runs(resource, monkeypatch):
+    monkeypatch.setattr(eviction, "SHELVED_MAX", 100)
+    m = machine()
+    for job in [f"n{number}/job" for number in range(30)] + ["alpha/job"] * 11:
+        finish(m, job, result=b"x")
+    if resource.in_bytes:
+        m.done(c.SetByteLimits(ByteLimits(outputs=LIMIT)))
+    else:
+        m.limits(finished_runs=LIMIT)
+    assert held(m, resource)["alpha"] == 11
+    m.apply()
+    assert held(m, resource) == {"alpha": 10, **{f"n{number}": 1 for number in range(30)}}
+
+
 @pytest.mark.parametrize("auth", [True, False])
 def test_a_flood_of_requests_raises_only_its_own_floor(auth):
     m = machine(request_ids=10)
@@ -421,6 +436,7 @@ def test_triggers_do_not_evict_changes_to_definitions(monkeypatch):
 @pytest.mark.parametrize("seed", range(8))
 def test_a_restored_node_evicts_like_the_others(seed, monkeypatch):
     monkeypatch.setattr(eviction, "SPARED_MAX", 1)
+    monkeypatch.setattr(eviction, "SHELVED_MAX", 1)
     monkeypatch.setattr(access, "EVENTS_MAX", 20)
     monkeypatch.setattr("tocsin_node.core.store.access_log.CHUNK_EVENTS", 3)
     chance = random.Random(seed)

@@ -144,7 +144,7 @@ def refusal(state: State, command: Command) -> Rejected | None:
 def _use_schema(state: State, command: UseSchema) -> Result:
     if state.schema < 6 <= command.level:
         begin_results(state)
-    state.use_schema(command.level)
+    state.schema = max(state.schema, command.level)
     return Applied()
 
 

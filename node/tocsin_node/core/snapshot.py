@@ -48,7 +48,7 @@ from tocsin_node.core.store.jobs import add_jobs
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.run_index import added
-from tocsin_node.core.store.runs import ENTER
+from tocsin_node.core.store.runs import ENTER, shelve_runs
 from tocsin_node.core.store.shelves import runs_in
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
@@ -425,8 +425,7 @@ def restore_chunks(
     state = State(on_names)
     state.index, state.term, state.time_ms = head.index, head.term, head.time_ms
     state.limits = head.limits
-    state.requests.floor_ms = head.request_floor_ms
-    state.use_schema(head.schema)
+    state.requests.floor_ms, state.schema = head.request_floor_ms, head.schema
     state.incarnation, state.restored = head.incarnation, head.restored
     state.base, state.tzdata = head.base, head.tzdata
     decode_section = msgspec.msgpack.Decoder(_Section).decode
@@ -657,6 +656,19 @@ def _load_byte_limits(state: State, limits: ByteLimits) -> None:
     state.byte_limits = limits
 
 
+def _shelved(state: State) -> list[tuple[int, int]]:
+    indexes = state.usage.finished.next_index, state.usage.outputs.next_index
+    return [indexes] if any(indexes) else []
+
+
+def _load_shelved(state: State, indexes: tuple[int, int]) -> None:
+    usage = state.usage
+    usage.sort()
+    while shelve_runs(state, indexes[0]) or usage.shelve_outputs(indexes[1]):
+        pass
+    usage.finished.next_index, usage.outputs.next_index = indexes
+
+
 def _load_request_floor(state: State, row: tuple[str, int]) -> None:
     state.requests.floors[row[0]] = row[1]
 
@@ -755,6 +767,7 @@ _TABLES = (
         lambda state: state.retention.evicted.items(),
         lambda state, row: state.retention.note_eviction(*row),
     ),
+    _Table("shelved", tuple[int, int], _shelved, _load_shelved),
     _shelf_table("finished", "spared"),
     _shelf_table("finished", "released"),
     _shelf_table("outputs", "spared"),

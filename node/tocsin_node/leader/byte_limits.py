@@ -61,7 +61,7 @@ class ByteLimitKeeper(LeaderLoop):
         replica.alarms.add("limits", lambda: capacity.alarms(replica.state), leader_only=True)
 
     def _on_changes(self, changes: Changes) -> None:
-        if changes.state.schema != self._schema:
+        if changes.state.schema != self._schema or has_excess_output(changes.state):
             self._schema = changes.state.schema
             self._wake.set()
 

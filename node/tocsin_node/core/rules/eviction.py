@@ -7,17 +7,19 @@ job's newest run go last. The work per entry is bounded, and later entries conti
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Attempt, AttemptOutcome, RunProgress, RunState
-from tocsin_node.core.store.ranking import Ranking
-from tocsin_node.core.store.runs import retire_run
-from tocsin_node.core.store.shelves import Shelf
+from tocsin_node.core.store.runs import retire_run, shelve_runs
+from tocsin_node.core.store.shelves import Shelves
 from tocsin_node.core.store.state import State
 
 OUTPUTS_DROPPED_MAX = 500  # per entry, beyond as many as the runs that the entry changes
-SPARED_MAX = 1_000  # per entry and resource, beyond three for each run that the entry changes
+# Per entry and resource:
+SPARED_MAX = 1_000  # beyond three for each run that the entry changes
+SHELVED_MAX = 4_000  # beyond eight for each; the runs that ended in one entry are not split
 
 _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
 
@@ -31,7 +33,7 @@ def evict_runs(state: State) -> None:
         return
     _evict_oldest(state, lambda end_ms: end_ms < oldest_ms)
     if len(finished) > most and state.run_drops_left > 0:
-        for name in _victims(state, state.usage.finished):
+        for name in _victims(state, state.usage.finished, partial(shelve_runs, state)):
             retire_run(state, _in_job_order(state, name))
             if len(finished) <= most or state.run_drops_left <= 0:
                 return
@@ -72,10 +74,9 @@ def evict_outputs(state: State) -> None:
         return
     usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
     if state.schema >= 6:
-        names = _victims(state, usage.outputs)
+        names = _victims(state, usage.outputs, usage.shelve_outputs)
     else:
-        assert usage.all_outputs is not None, "the schema is never lowered"
-        names = iter(usage.all_outputs.oldest, None)
+        names = (name for group, _ in iter(usage.oldest_outputs, None) for name in group)
     shared: dict[tuple[RunProgress, bool], RunProgress] = {}
     for name in names:
         before = state.runs[name]
@@ -99,14 +100,23 @@ def _without_output(attempt: Attempt, had_result: bool) -> Attempt:
     return attempt
 
 
-def _victims(state: State, shelves: Ranking[Shelf]) -> Iterator[str]:
+def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> Iterator[str]:
     """Yields runs in eviction order. The caller evicts each before it asks for the next."""
     spares_left = SPARED_MAX + 3 * len(state.changed_runs)
+    shelved_left = SHELVED_MAX + 8 * len(state.changed_runs)
+    is_all_shelved = False
     while spares_left:
         shelf = shelves.largest()
         name = shelf.oldest()
         if name is None:
-            yield next(iter(shelf.spared))
+            if is_all_shelved:
+                yield next(iter(shelf.spared))
+            elif shelved_left <= 0:
+                return
+            else:
+                count = shelve(state.index + 1)
+                shelved_left -= count + 4  # finding them has a cost too
+                is_all_shelved = not count
             continue
         run = state.runs[name]
         own = state.run_indexes[run.job]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
+
 from tocsin_node.core.model import (
     Cause,
     Run,
@@ -186,10 +188,9 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
 
 
 def _enter_finished(state: State, own: RunIndex, run: Run) -> None:
-    name, end_index, shelf = run.name, run.stage.end_index, own.namespace.finished
-    state.finished.add(name, end_index)
+    state.finished.add(run.name, run.stage.end_index)
     state.run_drops_left += 1
-    shelf.fresh[name] = end_index
+    shelf = own.namespace.finished
     shelf.held += 1
     if shelf.held > shelf.rank:
         state.usage.finished.grew(shelf)
@@ -198,8 +199,30 @@ def _enter_finished(state: State, own: RunIndex, run: Run) -> None:
 def _leave_finished(state: State, own: RunIndex, run: Run) -> None:
     state.finished.drop(run.name, run.stage.end_index)
     shelf = own.namespace.finished
-    shelf.remove(run.name)
     shelf.held -= 1
+    if run.stage.end_index < state.usage.finished.next_index:
+        shelf.remove(run.name)
+
+
+def shelve_runs(state: State, before_index: int) -> int:
+    """Shelves the next runs that ended in one entry before a log index. Returns how many."""
+    shelves = state.usage.finished
+    start_index = shelves.next_index
+
+    def end_index(name: str) -> int:
+        return state.runs[name].stage.end_index
+
+    while (bucket := state.finished.bucket_from(start_index)) is not None:
+        names, following_index = bucket
+        if (at := bisect_left(names, start_index, key=end_index)) < len(names):
+            index = end_index(names[at])
+            if index >= before_index:
+                break
+            names = names[at : bisect_right(names, index, key=end_index)]
+            shelves.shelve(names, index)
+            return len(names)
+        start_index = following_index
+    return 0
 
 
 def _release(own: RunIndex, name: str) -> None:

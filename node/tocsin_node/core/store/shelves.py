@@ -1,17 +1,19 @@
 """The order in which a namespace's finished runs, or their outputs, are evicted.
 
-Every run enters `fresh`, which costs one dict insertion. Only eviction looks at what a run is: it
-moves failures and each job's newest run to `spared`, and takes from there last. A spared run moves
-to `released` when a newer run of its job ends. `fresh` follows from the runs. The other two depend
-on past evictions, so snapshots store them.
+Ending a run only raises its namespace's count. While a limit is exceeded, eviction walks the
+cluster's runs in order of their end, as far as it needs to, and appends each to `fresh` on its
+namespace's shelf. It then moves failures and each job's newest run to `spared`, and takes from
+there last. A spared run moves to `released` when a newer run of its job ends.
+
+Snapshots store how far the walk has come, and the spared and released runs.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from itertools import chain, islice, takewhile
-from operator import attrgetter, itemgetter
+from itertools import chain, islice
+from operator import attrgetter
 
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ranking import Holder, Ranking
@@ -26,7 +28,7 @@ def front_size(count: int) -> int:
 
 
 class Shelf(Holder):
-    """The runs of one namespace. `held` is their number, or the size of their outputs."""
+    """The runs of one namespace. `held` is their number or output size, shelved or not."""
 
     __slots__ = ("_front", "fresh", "released", "spared")
 
@@ -35,7 +37,7 @@ class Shelf(Holder):
         self.fresh: dict[str, int] = keep_hashes({})  # end index by run, in rising order
         self.spared: OrderedDict[str, None] = OrderedDict()
         self.released: OrderedDict[str, None] = OrderedDict()
-        self._front: list[tuple[int, str]] = []  # of `fresh`, oldest last; some may have left
+        self._front: list[tuple[str, int]] = []  # of `fresh`, oldest last; some may have left
 
     def remove(self, run: str) -> None:
         if self.fresh.pop(run, None) is None:
@@ -50,35 +52,35 @@ class Shelf(Holder):
         self.released[run] = None
 
     def oldest(self) -> str | None:
-        """The next run that is not spared. Runs that ended in one entry go by name.
-
-        Call this only after the commands of an entry, so that no run joins a cached entry later.
-        """
+        """The next run on the shelf that is not spared."""
         if self.released:
             return next(iter(self.released))
         while self.fresh:
             if not self._front:
-                self._fill_front()
-            end_index, run = self._front[-1]
+                self._front = list(islice(self.fresh.items(), front_size(len(self.fresh))))[::-1]
+            run, end_index = self._front[-1]
             if self.fresh.get(run) == end_index:
                 return run
             self._front.pop()
         return None
 
-    def _fill_front(self) -> None:
-        items = iter(self.fresh.items())
-        front = list(islice(items, front_size(len(self.fresh))))
-        last_index = front[-1][1]
-        front += takewhile(lambda item: item[1] == last_index, items)
-        self._front = sorted([(end_index, run) for run, end_index in front], reverse=True)
 
-    def sort(self) -> None:
-        """Restores the order of `fresh` after runs were loaded from a snapshot."""
-        items = sorted(self.fresh.items(), key=itemgetter(1))
-        self.fresh = keep_hashes({})
-        self.fresh.update(items)
+class Shelves(Ranking[Shelf]):
+    """The shelves of one resource, by namespace."""
+
+    __slots__ = ("next_index",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.next_index = 0  # replicated: runs that ended before this log index are shelved
+
+    def shelve(self, runs: list[str], end_index: int) -> None:
+        """Appends all the runs that ended at the next log index that has any."""
+        for run in runs:
+            self[run.partition("/")[0]].fresh[run] = end_index
+        self.next_index = end_index + 1
 
 
-def runs_in(shelves: Ranking[Shelf], part: str) -> Iterator[str]:
+def runs_in(shelves: Shelves, part: str) -> Iterator[str]:
     """The `spared` or `released` runs of all shelves, in an order that every node shares."""
     return chain.from_iterable(map(attrgetter(part), map(shelves.get, sorted(shelves))))

@@ -348,10 +348,6 @@ class State:
             own = self.run_indexes[name] = RunIndex(name, namespace, most, watched)
         return own
 
-    def use_schema(self, schema: int) -> None:
-        self.schema = max(self.schema, schema)
-        self.usage.use_schema(self.schema)
-
     def begin_term(self, term: Term) -> None:
         self.term = term.term
         self.terms.append(term)

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 from tocsin_node.core.model import Run
 from tocsin_node.core.shares import Holdings
-from tocsin_node.core.store.ranking import Ranking
-from tocsin_node.core.store.shelves import Shelf
+from tocsin_node.core.store.shelves import Shelf, Shelves
 
 
 class Usage:
     """Usage by namespace. A run's output is its result, error messages and details."""
 
     __slots__ = (
-        "all_outputs",
+        "_unshelved",
         "calendars",
         "checkpoints",
         "finished",
@@ -25,11 +26,11 @@ class Usage:
         self.payloads = Holdings()  # bytes of jobs, their past versions and triggered runs
         self.checkpoints = Holdings()  # bytes
         self.calendars = Holdings()
-        self.finished: Ranking[Shelf] = Ranking()
-        self.outputs: Ranking[Shelf] = Ranking()  # by the log index that ended the last attempt
+        self.finished = Shelves()
+        self.outputs = Shelves()
         self.output_bytes = 0
-        # Before schema 6, outputs are evicted in one order for the whole cluster.
-        self.all_outputs: Shelf | None = Shelf("")
+        # Output size by run, grouped by the log index that ended the run's last attempt.
+        self._unshelved: OrderedDict[int, dict[str, int]] = OrderedDict()
 
     @property
     def payload_bytes(self) -> int:
@@ -39,34 +40,27 @@ class Usage:
     def checkpoint_bytes(self) -> int:
         return self.checkpoints.total
 
-    def use_schema(self, schema: int) -> None:
-        if schema >= 6:
-            self.all_outputs = None
-
     def change_run(self, outputs: Shelf, before: Run | None, after: Run) -> None:
         """Accounts for a new or changed run, given the output shelf of its namespace."""
         stage = after.stage
         payload, checkpoint = len(after.origin.payload or b""), len(stage.checkpoint)
-        size = output_size(after) if stage.attempts else 0
         if before is not None:
             payload -= len(before.origin.payload or b"")
             checkpoint -= len(before.stage.checkpoint)
-            if before.stage.attempts and (old_size := output_size(before)):
-                if size and stage.attempts[-1].end_index == before.stage.attempts[-1].end_index:
-                    self._resize_output(outputs, size - old_size)
-                    size = 0  # it keeps its place
-                else:
-                    self._remove_output(outputs, before.name, old_size)
-        if size:
-            self.add_output(outputs, after.name, stage.attempts[-1].end_index, size)
         if payload:
             self.payloads.add(outputs.name, payload)
         if checkpoint:
             self.checkpoints.add(outputs.name, checkpoint)
+        if before is not None and before.stage.attempts:
+            if stage.attempts is before.stage.attempts and after.result is before.result:
+                return  # the output keeps its place
+            self._remove_output(outputs, before)
+        if stage.attempts and (size := output_size(after)):
+            self.add_output(outputs, after.name, stage.attempts[-1].end_index, size)
 
     def remove_run(self, outputs: Shelf, run: Run) -> None:
-        if size := output_size(run):
-            self._remove_output(outputs, run.name, size)
+        if run.stage.attempts:
+            self._remove_output(outputs, run)
         if run.origin.payload:
             self.payloads.add(outputs.name, -len(run.origin.payload))
         if run.stage.checkpoint:
@@ -74,33 +68,44 @@ class Usage:
 
     def add_output(self, outputs: Shelf, run: str, end_index: int, size: int) -> None:
         """Accounts for the output of a run that had none."""
-        outputs.fresh[run] = end_index
-        outputs.held += size
+        sizes = self._unshelved.get(end_index)
+        if sizes is None:
+            sizes = self._unshelved[end_index] = {}
+        sizes[run] = size
         self.output_bytes += size
-        if outputs.held > outputs.rank:
-            self.outputs.grew(outputs)
-        if self.all_outputs is not None:
-            self.all_outputs.fresh[run] = end_index
-
-    def _resize_output(self, outputs: Shelf, added: int) -> None:
-        outputs.held += added
-        self.output_bytes += added
+        outputs.held += size
         if outputs.held > outputs.rank:
             self.outputs.grew(outputs)
 
-    def _remove_output(self, outputs: Shelf, run: str, size: int) -> None:
-        outputs.remove(run)
+    def _remove_output(self, outputs: Shelf, run: Run) -> None:
+        end_index, size = run.stage.attempts[-1].end_index, 0
+        if (sizes := self._unshelved.get(end_index)) is not None:
+            size = sizes.pop(run.name, 0)
+            if not sizes:
+                del self._unshelved[end_index]
+        elif end_index < self.outputs.next_index and (size := output_size(run)):
+            outputs.remove(run.name)
         outputs.held -= size
         self.output_bytes -= size
-        if self.all_outputs is not None:
-            self.all_outputs.remove(run)
+
+    def oldest_outputs(self) -> tuple[list[str], int] | None:
+        """The runs with the oldest outputs that are not shelved, by name, and their log index."""
+        for end_index, sizes in self._unshelved.items():
+            return sorted(sizes), end_index
+        return None
+
+    def shelve_outputs(self, before_index: int) -> int:
+        """Shelves the oldest outputs if they are from before a log index. Returns how many."""
+        oldest = self.oldest_outputs()
+        if oldest is None or oldest[1] >= before_index:
+            return 0
+        self.outputs.shelve(*oldest)
+        return len(self._unshelved.pop(oldest[1]))
 
     def sort(self) -> None:
         """Restores the age order of outputs after runs were loaded from a snapshot."""
-        for shelf in self.outputs.values():
-            shelf.sort()
-        if self.all_outputs is not None:
-            self.all_outputs.sort()
+        for key in sorted(self._unshelved):
+            self._unshelved.move_to_end(key)
 
 
 def output_size(run: Run) -> int:
