@@ -140,11 +140,15 @@ def test_every_limit_has_a_row():
     assert set(capacity.usage(Machine().state, "a")) == {*REFUSING, *EVICTING}
 
 
+class Plain(Holder):
+    held = 0
+
+
 def test_the_ranking_always_finds_the_largest():
     chance, ranking = random.Random(1), Ranking()
     for _ in range(5_000):
         name = f"n{chance.randrange(30)}"
-        holder = ranking.setdefault(name, Holder(name))
+        holder = ranking.setdefault(name, Plain(name))
         holder.held = max(0, holder.held + chance.randint(-4, 5))
         if not holder.held:
             ranking.remove(name)

@@ -30,6 +30,7 @@ from tocsin_node.core.store import (
 )
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.run_index import Finished, RunIndex
+from tocsin_node.core.store.shelves import Shelf
 from tocsin_node.core.store.state import State
 
 JOBS = [f"default/j{number}" for number in range(6)]
@@ -127,6 +128,8 @@ def weight(one: Any) -> int:
         return sum(
             len(names) for names in (one.runs, one.pending, one.active, one.done, one.failed)
         )
+    if isinstance(one, Shelf):
+        return len(one.fresh) + len(one.spared) + len(one.released)
     if isinstance(one, STORES):
         own = [name for name in type(one).__slots__ if name not in ("_jobs", "_runs")]
         return sum(weight(getattr(one, name)) for name in own) + (

@@ -359,6 +359,11 @@ class ApplyAccessResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
+    SUPPORTED_SCHEMA_FIELD_NUMBER: _builtins.int
+    supported_schema: _builtins.int
+    """Set with `validate_only`: the newest log format that the leader knows. Below 6, the leader
+    ignores `max_priority` and all quotas but `max_jobs` and `max_pending_runs`.
+    """
     @_builtins.property
     def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """A description of each change. Empty for a repeated request."""
@@ -367,10 +372,11 @@ class ApplyAccessResponse(_message.Message):
         self,
         *,
         changes: _abc.Iterable[_builtins.str] | None = ...,
+        supported_schema: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "supported_schema", b"supported_schema"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -406,7 +406,9 @@ class Job(_message.Message):
     dead_letter_count: _builtins.int
     """Output only. The number of retained runs that ended as FAILED."""
     waits_for: _builtins.str
-    """Output only. Why the job's oldest waiting run has not started, as text. Only GetJob sets it."""
+    """Output only. Why the job's oldest waiting run has not started, and whether the limit on pending
+    runs affects the job, as text. Only GetJob sets it.
+    """
     on_excluded: Global___OnExcluded.ValueType
     """What happens to an occurrence that one of `exclusions` excludes."""
     exclusion_note: _builtins.str

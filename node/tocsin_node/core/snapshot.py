@@ -579,7 +579,7 @@ def _load_runs(state: State, rows: _Runs) -> None:
     for run, job in zip(rows.each(templates), jobs, strict=True):
         state.runs[run.name] = run
         own = state.index_of(job)
-        state.usage.change_run(own.namespace.outputs, None, run)
+        state.usage.change_run(own.namespace, None, run)
         own.runs = added(own.runs, run.name)
         if run.version != job.version:
             state.versions[job.name, run.version].uses += 1
@@ -712,7 +712,7 @@ def _shelf_table(resource: str, part: str) -> _Table:
     def load(state: State, name: str) -> None:
         own = state.run_indexes[state.runs[name].job]
         own.was_spared = True
-        shelf = getattr(own.namespace, resource)
+        shelf = getattr(state.usage, resource)[namespace_of(name)]
         (shelf.spare if part == "spared" else shelf.release)(name)
 
     return _Table(

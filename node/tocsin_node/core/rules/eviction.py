@@ -85,7 +85,7 @@ def evict_outputs(state: State) -> None:
             attempts = tuple(_without_output(each, had_result) for each in stage.attempts)
             shared[key] = replace(stage, attempts=attempts)
         run = state.runs[name] = replace(before, stage=shared[key], result=b"")
-        usage.change_run(state.run_indexes[run.job].namespace.outputs, before, run)
+        usage.change_run(state.run_indexes[run.job].namespace, before, run)
         if name in state.changed_runs:
             state.changed_runs[name] = run
         left -= 1

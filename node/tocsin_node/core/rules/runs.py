@@ -190,9 +190,9 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
         own = state.run_indexes[run.job]
         if has_bytes:
-            state.usage.change_run(own.namespace.outputs, run, ended)
+            state.usage.change_run(own.namespace, run, ended)
         elif output:
-            state.usage.add_output(own.namespace.outputs, run.name, state.index, len(output))
+            state.usage.add_output(own.namespace, run.name, state.index, len(output))
         leave_leased(state, own, run)
         enter_done(state, own, ended)
         _after_end(state, ended, own)

@@ -23,6 +23,10 @@ class _Owner(Holder):
         super().__init__(name)
         self.events: deque[AccessEvent] = deque()  # oldest first
 
+    @property
+    def held(self) -> int:
+        return len(self.events)
+
 
 class EventLog:
     """Events in rising order of sequence."""
@@ -55,8 +59,7 @@ class EventLog:
         name = _owner_of(event)
         owner = self.owners.get(name) or self.owners.setdefault(name, _Owner(name))
         owner.events.append(event)
-        owner.held += 1
-        if owner.held > owner.rank:
+        if len(owner.events) > owner.rank:
             self.owners.grew(owner)
 
     def evict_oldest(self) -> AccessEvent:
@@ -67,8 +70,7 @@ class EventLog:
 
     def _evict(self, owner: _Owner) -> AccessEvent:
         event = owner.events.popleft()
-        owner.held -= 1
-        if not owner.held:
+        if not owner.events:
             self.owners.remove(owner.name)
         at = bisect_left(self._chunks, event.sequence, key=_last_sequence)
         chunk = self._chunks[at]

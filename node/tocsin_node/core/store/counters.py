@@ -6,13 +6,10 @@ Counters are derived from the runs and are not replicated. A job's counter is it
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar, cast
 
 from tocsin_node.core.model import JobSpec, Scope, ScopeKind, ScopeLimits, namespace_of
-from tocsin_node.core.store.shelves import Shelf
-from tocsin_node.core.store.usage import Usage
 
 
 @dataclass(slots=True, eq=False)
@@ -24,38 +21,36 @@ class LeaseCounter:
     held: int = 0
     granted_index: int = 0  # log index of the newest grant
     alone_index: int = 0  # log index of the newest grant under a limit of one
-
-
-@dataclass(slots=True, eq=False, kw_only=True)
-class NamespaceCounter(LeaseCounter):
-    """The live leases of a namespace, and its other runs."""
-
-    finished: Shelf
-    outputs: Shelf
+    # Namespaces only:
     waiting: int = 0  # runs in PENDING or RETRY_WAIT
     failed: int = 0  # dead letters
+    finished_count: int = 0
+    output_bytes: int = 0
+    is_ranked: bool = True  # if so, call `Usage.grew` after raising one of those two
     references: int = 0  # from run indexes, which keep the counter alive
 
 
-_C = TypeVar("_C", bound=LeaseCounter)
-
-
-class LeaseCounters(dict[str, _C]):
+class LeaseCounters(dict[str, LeaseCounter]):
     """The counters of one kind of scope, by name. A lookup creates a missing counter.
 
     Unused counters are removed only between entries, because they record the entry's grants.
     """
 
-    __slots__ = ("_created", "_gates", "_kind", "_rotation")
+    __slots__ = ("_created", "_gates", "_kind", "_on_removed", "_rotation")
 
-    def __init__(self, kind: ScopeKind, gates: Mapping[Scope, ScopeLimits]) -> None:
-        self._kind, self._gates = kind, gates
+    def __init__(
+        self,
+        kind: ScopeKind,
+        gates: Mapping[Scope, ScopeLimits],
+        on_removed: Callable[[Scope], None],
+    ) -> None:
+        self._kind, self._gates, self._on_removed = kind, gates, on_removed
         self._rotation: deque[str] = deque()  # all names, in the order of their next check
         self._created = 0  # since the last check
 
-    def __missing__(self, name: str) -> _C:
+    def __missing__(self, name: str) -> LeaseCounter:
         scope = self._kind, name
-        counter = self[name] = self._new(scope, self._gates.get(scope))
+        counter = self[name] = LeaseCounter(scope, self._gates.get(scope))
         self._rotation.append(name)
         self._created += 1
         return counter
@@ -64,41 +59,13 @@ class LeaseCounters(dict[str, _C]):
         """Checks two counters for each new one, so unused ones cannot accumulate."""
         for _ in range(min(2 * self._created, len(self))):
             name = self._rotation.popleft()
-            if not self._remove_if_unused(name):
+            counter = self[name]
+            if counter.held or counter.references or counter.gate:
                 self._rotation.append(name)
+            else:
+                del self[name]
+                self._on_removed(counter.scope)
         self._created = 0
-
-    def _new(self, scope: Scope, gate: ScopeLimits | None) -> _C:
-        return cast(_C, LeaseCounter(scope, gate))
-
-    def _remove_if_unused(self, name: str) -> bool:
-        if self[name].held or self[name].gate:
-            return False
-        del self[name]
-        return True
-
-
-class NamespaceCounters(LeaseCounters[NamespaceCounter]):
-    """The counters of namespaces. Their shelves are in `usage` for as long as they exist."""
-
-    __slots__ = ("_usage",)
-
-    def __init__(self, gates: Mapping[Scope, ScopeLimits], usage: Usage) -> None:
-        super().__init__(ScopeKind.NAMESPACE, gates)
-        self._usage = usage
-
-    def _new(self, scope: Scope, gate: ScopeLimits | None) -> NamespaceCounter:
-        name = scope[1]
-        finished = self._usage.finished[name] = Shelf(name)
-        outputs = self._usage.outputs[name] = Shelf(name)
-        return NamespaceCounter(scope, gate, finished=finished, outputs=outputs)
-
-    def _remove_if_unused(self, name: str) -> bool:
-        if self[name].references or not super()._remove_if_unused(name):
-            return False
-        self._usage.finished.remove(name)
-        self._usage.outputs.remove(name)
-        return True
 
 
 def key_scope(job: str, spec: JobSpec) -> Scope | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 import heapq
 from typing import TypeVar
 
@@ -9,15 +10,18 @@ _UNRANKED = 1 << 62  # above any usage, so that a holder reports its growth only
 _STALE_SPARE = 64  # outdated heap entries that are tolerated, beyond one per holder
 
 
-class Holder:
+class Holder(abc.ABC):
     """One namespace's part of a resource. After raising `held` above `rank`, call `grew`."""
 
-    __slots__ = ("held", "name", "rank")
+    __slots__ = ("name", "rank")
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.held = 0
         self.rank = -1  # `held` as the heap knows it
+
+    @property
+    @abc.abstractmethod
+    def held(self) -> int: ...
 
 
 _H = TypeVar("_H", bound=Holder)
@@ -49,7 +53,7 @@ class Ranking(dict[str, _H]):
         while self._grown:
             name, grown = self._grown.popitem()
             grown.rank = grown.held
-            heapq.heappush(heap, (-grown.held, name))
+            heapq.heappush(heap, (-grown.rank, name))
         while True:
             negated, name = heap[0]
             holder = self.get(name)
@@ -59,4 +63,4 @@ class Ranking(dict[str, _H]):
                 return holder
             else:
                 holder.rank = holder.held
-                heapq.heapreplace(heap, (-holder.held, name))
+                heapq.heapreplace(heap, (-holder.rank, name))

@@ -29,6 +29,10 @@ class _Owner(Holder):
         super().__init__(name)
         self.ids: deque[str] = deque()  # oldest first
 
+    @property
+    def held(self) -> int:
+        return len(self.ids)
+
 
 class Requests(dict[str, Request]):
     """Accepted requests by id, oldest first. Add new ones only with `remember` or `load`."""
@@ -100,8 +104,7 @@ class Requests(dict[str, Request]):
             owner = self.owners[name] = _Owner(name)
             self._on_names(owner.ids)
         owner.ids.append(request_id)
-        owner.held += 1
-        if owner.held > owner.rank:
+        if len(owner.ids) > owner.rank:
             self.owners.grew(owner)
 
     def _oldest(self) -> str:
@@ -123,8 +126,7 @@ class Requests(dict[str, Request]):
         self._front.pop(request_id, None)
         owner = self.owners[_prefix(request_id) or _prefix(request.subject)]
         owner.ids.popleft()
-        owner.held -= 1
-        if not owner.held:
+        if not owner.ids:
             self.owners.remove(owner.name)
         self._drops_left -= 1
         return request.time_ms

@@ -14,7 +14,7 @@ from typing import ClassVar
 import msgspec
 
 from tocsin_node.core.model import Scope, ScopeKind
-from tocsin_node.core.store.counters import NamespaceCounter
+from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.ledger import Ledger
 
 OrderedSet = dict[str, None]
@@ -31,7 +31,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     gate: ClassVar[None] = None
 
     name: str
-    namespace: NamespaceCounter
+    namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
     watched: bool  # the job has a dead-man's switch
     ledger: Ledger | None = None  # replicated, unlike the rest; here it needs no table of its own

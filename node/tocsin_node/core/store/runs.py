@@ -30,7 +30,7 @@ def put_run(state: State, run: Run) -> None:
     name = run.name
     own = state.index_of(state.jobs[run.job])
     before = state.runs.get(name)
-    state.usage.change_run(own.namespace.outputs, before, run)
+    state.usage.change_run(own.namespace, before, run)
     state.runs[name] = state.changed_runs[name] = run
     if before is None:
         own.runs = added(own.runs, name)
@@ -68,7 +68,7 @@ def drop_run(state: State, name: str) -> None:
     own = state.run_indexes[run.job]
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
-    state.usage.remove_run(own.namespace.outputs, run)
+    state.usage.remove_run(own.namespace, run)
     if own.outdated:
         release_version(state, run)
     state.changed_runs[name] = None
@@ -160,48 +160,47 @@ def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
 
 
 def enter_done(state: State, own: RunIndex, run: Run) -> None:
-    _enter_finished(state, own, run)
+    state.finished.add(run.name, run.stage.end_index)
+    state.run_drops_left += 1
+    counter = own.namespace
+    counter.finished_count += 1
+    if counter.is_ranked:
+        state.usage.grew(counter)
     if own.was_spared and own.done:
-        _release(own, next(reversed(own.done)))
+        _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
 
 
 def _leave_done(state: State, own: RunIndex, run: Run) -> None:
-    _leave_finished(state, own, run)
+    state.finished.drop(run.name, run.stage.end_index)
+    own.namespace.finished_count -= 1
+    if run.stage.end_index < state.usage.finished.next_index:
+        state.usage.finished[own.namespace.scope[1]].remove(run.name)
     own.done = without(own.done, run.name)
 
 
 def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
-    _enter_finished(state, own, run)
+    state.finished.add(run.name, run.stage.end_index)
+    state.run_drops_left += 1
+    counter = own.namespace
+    counter.finished_count += 1
+    if counter.is_ranked:
+        state.usage.grew(counter)
     own.failed = state.failed[run.job] = added(own.failed, run.name)
     state.failed_count += 1
     own.namespace.failed += 1
 
 
 def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
-    _leave_finished(state, own, run)
+    state.finished.drop(run.name, run.stage.end_index)
+    own.namespace.finished_count -= 1
+    if run.stage.end_index < state.usage.finished.next_index:
+        state.usage.finished[own.namespace.scope[1]].remove(run.name)
     own.failed = without(own.failed, run.name)
     state.failed_count -= 1
     own.namespace.failed -= 1
     if not own.failed:
         del state.failed[run.job]
-
-
-def _enter_finished(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.add(run.name, run.stage.end_index)
-    state.run_drops_left += 1
-    shelf = own.namespace.finished
-    shelf.held += 1
-    if shelf.held > shelf.rank:
-        state.usage.finished.grew(shelf)
-
-
-def _leave_finished(state: State, own: RunIndex, run: Run) -> None:
-    state.finished.drop(run.name, run.stage.end_index)
-    shelf = own.namespace.finished
-    shelf.held -= 1
-    if run.stage.end_index < state.usage.finished.next_index:
-        shelf.remove(run.name)
 
 
 def shelve_runs(state: State, before_index: int) -> int:
@@ -225,9 +224,10 @@ def shelve_runs(state: State, before_index: int) -> int:
     return 0
 
 
-def _release(own: RunIndex, name: str) -> None:
+def _release(state: State, own: RunIndex, name: str) -> None:
     """Stops sparing a run that is no longer the newest of its job."""
-    for shelf in own.namespace.finished, own.namespace.outputs:
+    for shelves in state.usage.finished, state.usage.outputs:
+        shelf = shelves[own.namespace.scope[1]]
         if name in shelf.spared:
             shelf.release(name)
 

@@ -11,10 +11,11 @@ Snapshots store how far the walk has come, and the spared and released runs.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from operator import attrgetter
 
+from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ranking import Holder, Ranking
 
@@ -30,14 +31,19 @@ def front_size(count: int) -> int:
 class Shelf(Holder):
     """The runs of one namespace. `held` is their number or output size, shelved or not."""
 
-    __slots__ = ("_front", "fresh", "released", "spared")
+    __slots__ = ("_front", "_read", "counter", "fresh", "released", "spared")
 
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
+    def __init__(self, counter: LeaseCounter, read: Callable[[LeaseCounter], int]) -> None:
+        super().__init__(counter.scope[1])
+        self.counter, self._read = counter, read
         self.fresh: dict[str, int] = keep_hashes({})  # end index by run, in rising order
         self.spared: OrderedDict[str, None] = OrderedDict()
         self.released: OrderedDict[str, None] = OrderedDict()
         self._front: list[tuple[str, int]] = []  # of `fresh`, oldest last; some may have left
+
+    @property
+    def held(self) -> int:
+        return self._read(self.counter)
 
     def remove(self, run: str) -> None:
         if self.fresh.pop(run, None) is None:
@@ -73,6 +79,11 @@ class Shelves(Ranking[Shelf]):
     def __init__(self) -> None:
         super().__init__()
         self.next_index = 0  # replicated: runs that ended before this log index are shelved
+
+    def largest(self) -> Shelf:
+        for shelf in self._grown.values():
+            shelf.counter.is_ranked = True
+        return super().largest()
 
     def shelve(self, runs: list[str], end_index: int) -> None:
         """Appends all the runs that ended at the next log index that has any."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
-from typing import TypeVar, cast
+from typing import TypeVar
 
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
@@ -38,7 +38,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
-from tocsin_node.core.store.counters import LeaseCounter, LeaseCounters, NamespaceCounters
+from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.feed import ChangeFeed
 from tocsin_node.core.store.fences import Fences
@@ -233,14 +233,9 @@ class State:
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
         self.calendar_uses: Counter[tuple[str, int]] = Counter()  # by name and version
         self.usage = Usage()
-        self.queue_leases: LeaseCounters[LeaseCounter] = LeaseCounters(ScopeKind.QUEUE, self.gates)
-        self.namespace_leases = NamespaceCounters(self.gates, self.usage)
-        self.key_leases: LeaseCounters[LeaseCounter] = LeaseCounters(ScopeKind.KEY, self.gates)
-        self.counters = {
-            ScopeKind.QUEUE: self.queue_leases,
-            ScopeKind.NAMESPACE: cast(LeaseCounters[LeaseCounter], self.namespace_leases),
-            ScopeKind.KEY: self.key_leases,
-        }
+        kinds = ScopeKind.QUEUE, ScopeKind.NAMESPACE, ScopeKind.KEY
+        self.counters = {kind: LeaseCounters(kind, self.gates, self.usage.forget) for kind in kinds}
+        self.queue_leases, self.namespace_leases, self.key_leases = self.counters.values()
         self.alone_index = 0  # of the entry with the newest grant under a limit of one
         self.strays: dict[str, tuple[Scope, int]] = {}  # held runs whose job has left their key
         self.feed = ChangeFeed(self.runs)

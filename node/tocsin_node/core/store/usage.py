@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from operator import attrgetter
 
-from tocsin_node.core.model import Run
+from tocsin_node.core.model import Run, Scope, ScopeKind
 from tocsin_node.core.shares import Holdings
+from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.shelves import Shelf, Shelves
 
 
@@ -40,52 +42,68 @@ class Usage:
     def checkpoint_bytes(self) -> int:
         return self.checkpoints.total
 
-    def change_run(self, outputs: Shelf, before: Run | None, after: Run) -> None:
-        """Accounts for a new or changed run, given the output shelf of its namespace."""
+    def grew(self, counter: LeaseCounter) -> None:
+        """Notes that a namespace has more finished runs or output than eviction last saw."""
+        name, counter.is_ranked = counter.scope[1], False
+        if name not in self.finished:
+            self.finished[name] = Shelf(counter, attrgetter("finished_count"))
+            self.outputs[name] = Shelf(counter, attrgetter("output_bytes"))
+        self.finished.grew(self.finished[name])
+        self.outputs.grew(self.outputs[name])
+
+    def forget(self, scope: Scope) -> None:
+        """Removes the shelves, which are empty, of a namespace whose counter was removed."""
+        kind, name = scope
+        if kind is ScopeKind.NAMESPACE and name in self.finished:
+            self.finished.remove(name)
+            self.outputs.remove(name)
+
+    def change_run(self, counter: LeaseCounter, before: Run | None, after: Run) -> None:
+        """Accounts for a new or changed run, given the counter of its namespace."""
         stage = after.stage
         payload, checkpoint = len(after.origin.payload or b""), len(stage.checkpoint)
         if before is not None:
             payload -= len(before.origin.payload or b"")
             checkpoint -= len(before.stage.checkpoint)
         if payload:
-            self.payloads.add(outputs.name, payload)
+            self.payloads.add(counter.scope[1], payload)
         if checkpoint:
-            self.checkpoints.add(outputs.name, checkpoint)
+            self.checkpoints.add(counter.scope[1], checkpoint)
         if before is not None and before.stage.attempts:
             if stage.attempts is before.stage.attempts and after.result is before.result:
                 return  # the output keeps its place
-            self._remove_output(outputs, before)
+            self._remove_output(counter, before)
         if stage.attempts and (size := output_size(after)):
-            self.add_output(outputs, after.name, stage.attempts[-1].end_index, size)
+            self.add_output(counter, after.name, stage.attempts[-1].end_index, size)
 
-    def remove_run(self, outputs: Shelf, run: Run) -> None:
+    def remove_run(self, counter: LeaseCounter, run: Run) -> None:
         if run.stage.attempts:
-            self._remove_output(outputs, run)
+            self._remove_output(counter, run)
         if run.origin.payload:
-            self.payloads.add(outputs.name, -len(run.origin.payload))
+            self.payloads.add(counter.scope[1], -len(run.origin.payload))
         if run.stage.checkpoint:
-            self.checkpoints.add(outputs.name, -len(run.stage.checkpoint))
+            self.checkpoints.add(counter.scope[1], -len(run.stage.checkpoint))
 
-    def add_output(self, outputs: Shelf, run: str, end_index: int, size: int) -> None:
+    def add_output(self, counter: LeaseCounter, run: str, end_index: int, size: int) -> None:
         """Accounts for the output of a run that had none."""
         sizes = self._unshelved.get(end_index)
         if sizes is None:
             sizes = self._unshelved[end_index] = {}
         sizes[run] = size
         self.output_bytes += size
-        outputs.held += size
-        if outputs.held > outputs.rank:
-            self.outputs.grew(outputs)
+        counter.output_bytes += size
+        if counter.is_ranked:
+            self.grew(counter)
 
-    def _remove_output(self, outputs: Shelf, run: Run) -> None:
+    def _remove_output(self, counter: LeaseCounter, run: Run) -> None:
         end_index, size = run.stage.attempts[-1].end_index, 0
         if (sizes := self._unshelved.get(end_index)) is not None:
             size = sizes.pop(run.name, 0)
             if not sizes:
                 del self._unshelved[end_index]
         elif end_index < self.outputs.next_index and (size := output_size(run)):
-            outputs.remove(run.name)
-        outputs.held -= size
+            self.outputs[counter.scope[1]].remove(run.name)
+        counter.output_bytes -= size
         self.output_bytes -= size
 
     def oldest_outputs(self) -> tuple[list[str], int] | None:
