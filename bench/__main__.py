@@ -74,6 +74,12 @@ MIXED: dict[str, Asked | None] = {
     **dict.fromkeys(("lost", "early", "stale_accepted", "elections"), NONE),
     "job_get_ms/max": Asked(250),
 }
+PUNCTUAL: dict[str, Asked | None] = {
+    **dict.fromkeys(("drained_s", "cpu_us_per_run")),
+    "urgent/share": Asked(0.05),
+    **dict.fromkeys(("ordinary/share", "steady/share"), Asked(0.1)),
+    **dict.fromkeys(("lost", "early"), NONE),
+}
 MEASUREMENTS = [
     Measurement("mixed", MIXED | {"node_bytes_per_job": Asked(2_000)}, full="--jobs 300000"),
     *(
@@ -91,6 +97,18 @@ MEASUREMENTS = [
         MIXED | {"elections": Asked(1), "job_get_ms/max": None},
         full="--jobs 30000 --kill-leader",
         small=None,
+    ),
+    Measurement("punctual", PUNCTUAL, full="--jobs 100000", times=3),
+    *(
+        Measurement("punctual", PUNCTUAL, full=f"--jobs 100000 {shape}", small=None)
+        for shape in (
+            "--namespaces 5",
+            "--namespaces 5000",
+            "--urgent-in-largest",
+            "--jitter 20",
+            "--kill-leader",
+            "--shared-workers",
+        )
     ),
     Measurement("scaling", {f"{name}/ratio": Asked(2) for name in DIMENSIONS}, small=None),
     *(

@@ -35,6 +35,11 @@ PATIENCE_S = 120.0
 CLOCK_TICK_HZ = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 CALIBRATION_STEPS = 1_000_000
+# Processes start from compiled modules, as in an installation, whatever the caller's environment.
+COMPILED = {
+    "PYTHONDONTWRITEBYTECODE": "",
+    "PYTHONPYCACHEPREFIX": str(Path(__file__).resolve().parents[1] / "build/bench-bytecode"),
+}
 
 
 @dataclass(frozen=True)
@@ -66,10 +71,7 @@ class Cluster:
         self.scratch = Scratch(
             folder, [f"n{number + 1}" for number in range(nodes)], settings, secured=secured
         )
-        # An installation has its modules compiled, and here they are from the second start on,
-        # whatever the caller's environment says.
-        compiled = {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder / "compiled")}
-        self.scratch.environment.update(dict.fromkeys(self.scratch.node_ids, compiled))
+        self.scratch.environment.update(dict.fromkeys(self.scratch.node_ids, COMPILED))
         self.workers: list[str] = []
         self._probed = probed
 
@@ -107,7 +109,7 @@ class Cluster:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=self.scratch.client_environment(),
+                env={**self.scratch.client_environment(), **COMPILED},
                 start_new_session=True,
             )
         self.workers.append(worker_id)

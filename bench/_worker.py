@@ -23,13 +23,13 @@ from datetime import datetime
 from pathlib import Path
 
 from bench import _scripted
-from bench._workload import NOTE, fails_first
+from bench._workload import NOTE, PROBE_HANDLER, TICK_HANDLER, fails_first
 from tocsin import Context, Worker
 from tocsin._transport.channel import Pool, resolve
 from tocsin._transport.poller import serve_poller_eagerly
 from tocsin.v1 import worker_pb2
 
-Note = Callable[[str, int, datetime | float | None], None]
+Note = Callable[..., None]  # takes the run, token and due time
 
 
 @dataclass(frozen=True)
@@ -38,6 +38,9 @@ class Plan:
     handlers: list[str] = field(default_factory=lambda: ["noop"])
     traits: list[str] = field(default_factory=list)
     leader: str = ""  # if set, scripted sessions with this node replace the worker library
+    probes: bool = (
+        False  # adds the probe handler, and the tick handler, whose calls are not counted
+    )
 
 
 def main() -> None:
@@ -54,9 +57,9 @@ def main() -> None:
         memoryview(shared).cast("q") as count,
     ):
 
-        def note(run: str, token: int, due: datetime | float | None) -> None:
+        def note(run: str, token: int, due: datetime | float | None, counted: int = 1) -> None:
             notes.append((run, token, due, time.time()))
-            count[0] += 1
+            count[0] += counted
 
         if plan.leader:
             asyncio.run(_run_scripted(config, worker_id, int(slots), plan, note))
@@ -82,6 +85,15 @@ def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
     async def handle_async(context: Context, number: int = 0, data: str = "") -> object:
         return handle(context)
 
+    async def probe(context: Context) -> None:
+        note(context.run, context.fencing_token, context.due_time)
+
+    async def tick(context: Context) -> None:
+        note(context.run, context.fencing_token, context.due_time, counted=0)
+
+    if plan.probes:
+        worker.add_handler(PROBE_HANDLER, probe)
+        worker.add_handler(TICK_HANDLER, tick)
     for name in plan.handlers:
         worker.add_handler(name, handle if "sync" in plan.traits else handle_async)
     worker.run()

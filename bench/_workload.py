@@ -18,6 +18,7 @@ EXTRA_TRAITS = ("sync", "fleet", "pinned", "rates", "calendars", "dependants")
 FAILS_EVERY = 50  # jobs, of which one fails its first attempt
 CALENDAR_TEAMS = 50  # the largest teams have one
 PINNED_QUEUES = 3  # served by a pinned worker, unless it takes more to cover all queues
+PROBE_HANDLER, TICK_HANDLER = "probe", "tick"  # of the jobs that are measured beside a herd
 NOTE = "n" * 150  # brings a result to about 200 bytes
 
 
@@ -43,6 +44,9 @@ class Workload:
 
     def team_names(self) -> list[str]:
         return [f"team{n}" for n in range(self.namespaces if "teams" in self.traits else 1)]
+
+    def largest_team(self) -> str:
+        return self.team_names()[0]
 
     def queue_names(self) -> list[str]:
         return [f"queue{n}" for n in range(self.queues if "queues" in self.traits else 1)]

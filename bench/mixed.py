@@ -15,7 +15,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Awaitable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -39,18 +39,30 @@ def main() -> None:
 
 
 def parse_options(arguments: list[str]) -> argparse.Namespace:
+    parser = herd_parser(__doc__)
+    add = parser.add_argument
+    add("--sessions", type=int, default=0, help="use this many scripted sessions as the workers")
+    add("--readers", type=int, default=1, help="concurrent callers that read a job")
+    add("--firings", type=int, default=1, help="measure the last of these, with history full")
+    add("--kill-leader", action="store_true", help="kill -9 it after a third of the runs")
+    return checked_options(parser, arguments)
+
+
+def herd_parser(doc: str | None) -> argparse.ArgumentParser:
+    """The options that shape the herd, for every benchmark that runs it."""
     shape = {name: getattr(Workload, name) for name in ("namespaces", "queues", "handlers", "seed")}
-    parser = _cluster.parser(__doc__, jobs=10_000, **shape)
+    parser = _cluster.parser(doc, jobs=10_000, **shape)
     add = parser.add_argument
     add("--mix", default="all", help="traits, separated by commas")
     add("--workers", type=int, help="worker processes (default: 2, or 30 with fleet)")
     add("--slots", type=int, help="in total (default: 4000; 400 with sync; 240 with fleet)")
-    add("--sessions", type=int, default=0, help="use this many scripted sessions as the workers")
-    add("--readers", type=int, default=1, help="concurrent callers that read a job")
     add("--jitter", type=int, default=0, help="spread the jobs over this many seconds")
-    add("--firings", type=int, default=1, help="measure the last of these, with history full")
-    add("--kill-leader", action="store_true", help="kill -9 it after a third of the runs")
     add("--margin", type=float, default=1.5, help="time for storing jobs, over the estimate")
+    add("--store-s", type=float, help="seconds allowed for storing jobs, instead of an estimate")
+    return parser
+
+
+def checked_options(parser: argparse.ArgumentParser, arguments: list[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     try:
         traits = parse_mix(options.mix)
@@ -60,6 +72,8 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
         parser.error("counts must be at least 1")
     if options.sessions and options.kill_leader:
         parser.error("scripted sessions do not follow a change of leader")
+    if options.kill_leader and options.nodes < 3:
+        parser.error("--kill-leader needs at least 3 nodes")
     options.workers = options.workers or (30 if "fleet" in traits else 2)
     options.slots = options.slots or (
         240 if "fleet" in traits else 400 if "sync" in traits else 4_000
@@ -67,36 +81,42 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
-def run_once(*flags: str) -> dict[str, Any]:
-    """Runs this benchmark in a new process, with more time for set-up if it needs that."""
-    for margin in (1.5, 3, 6):
-        command = [sys.executable, "-m", "bench.mixed", "--json", f"--margin={margin}", *flags]
+def run_once(*flags: str, module: str = "bench.mixed", store_s: float = 0) -> dict[str, Any]:
+    """Runs a benchmark in a new process, with more time for set-up if it needs that.
+
+    Args:
+        store_s: the time allowed for storing in the first try; 0 to estimate it.
+    """
+    for allowance in (f"--store-s={store_s}", "--margin=3", "--margin=6"):
+        command = [sys.executable, "-m", module, "--json", allowance, *flags]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as done:
             # `subprocess.run` would kill it on Ctrl-C, before it has stopped its nodes.
             output, _ = done.communicate()
         if done.returncode != EXIT_SET_UP_LATE:
             break
     if done.returncode:
-        raise RuntimeError(f"bench.mixed {' '.join(flags)} failed: {output}")
+        raise RuntimeError(f"{module} {' '.join(flags)} failed: {output}")
     found: dict[str, Any] = json.loads(output)
     return found
 
 
-async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
+def workload_of(options: argparse.Namespace) -> Workload:
     shape = options.namespaces, options.queues, options.handlers
-    workload = Workload(parse_mix(options.mix), *shape, options.jitter, options.seed)
+    return Workload(parse_mix(options.mix), *shape, options.jitter, options.seed)
+
+
+async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
+    workload = workload_of(options)
     runs, patience_s = options.jobs * options.firings, 120 + options.jitter + options.jobs / 500
     async with cluster.client() as client:
-        await _start_workers(cluster, client, workload, options)
-        await _concurrently(map(client.set_queue, workload.limits()), 50)
-        await _concurrently(map(client.apply_calendar, workload.calendars()), 10)
+        await prepare(cluster, client, workload, options)
         _, term = await cluster.leader(client)
         empty_mb = cluster.rss_mb()
-        due_s, stored_s = await _store_jobs(client, workload, options)
+        due_s, timing = await store_jobs(client, workload, options)
         gc.freeze()
         await asyncio.sleep(due_s - 0.5 - time.time())
         if await cluster.active(client):
-            raise _late("the previous firing had not finished")
+            raise set_up_late("the previous firing had not finished")
         leader, _ = await cluster.leader(client)
         cpu_before = cluster.cpu_s()
         probe = _load.Probe(client, next(workload.jobs(1, [due_s])).name)
@@ -108,7 +128,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         nodes, used_s, full_mb = cluster.scratch.node_ids, _cluster.used_s(*cpu), cluster.rss_mb()
         grown_mb = max(full_mb.get(node, 0) - empty_mb[node] for node in nodes)
         found = {
-            "stored_s": round(stored_s, 1),
+            **timing,
             "job_get_ms": summary(probe.taken_ms),
             "elections": (await cluster.leader(client))[1] - term,
             "longest_stall_ms": cluster.longest_stalls_ms(),
@@ -124,9 +144,16 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     return found | checked
 
 
-async def _start_workers(
-    cluster: Cluster, client: AsyncClient, workload: Workload, options: argparse.Namespace
+async def prepare(
+    cluster: Cluster,
+    client: AsyncClient,
+    workload: Workload,
+    options: argparse.Namespace,
+    *,
+    probes: bool = False,
 ) -> None:
+    """Starts the herd's workers, and stores its limits and calendars."""
+    other_workers = len(cluster.workers)
     leader, _ = await cluster.leader(client)
     count = options.sessions or options.workers
     queues = [workload.queues_of(number, count) for number in range(count)]
@@ -137,14 +164,24 @@ async def _start_workers(
             handlers=workload.handler_names(),
             traits=sorted(workload.traits),
             leader=leader if options.sessions else "",
+            probes=probes,
         )
-    await cluster.until_workers(client, count)
+    await _concurrently(map(client.set_queue, workload.limits()), 50)
+    await _concurrently(map(client.apply_calendar, workload.calendars()), 10)
+    await cluster.until_workers(client, other_workers + count)
 
 
-async def _store_jobs(
-    client: AsyncClient, workload: Workload, options: argparse.Namespace
-) -> tuple[int, float]:
-    """Stores the jobs. Returns the last due time and the seconds that storing took."""
+async def store_jobs(
+    client: AsyncClient,
+    workload: Workload,
+    options: argparse.Namespace,
+    extra_jobs: Callable[[int], Sequence[Job]] = lambda due_s: (),
+) -> tuple[int, dict[str, float]]:
+    """Stores the jobs. Returns the last due time, and the seconds used and left over.
+
+    Args:
+        extra_jobs: given the first due time, returns jobs to spread evenly among the workload's.
+    """
 
     async def store(jobs: Iterator[Job]) -> float:
         began_s, size = time.monotonic(), AGED_BATCH if "aged" in workload.traits else 5_000
@@ -154,19 +191,31 @@ async def _store_jobs(
         await _concurrently((_load.store(client, batch) for batch in batches), at_once)
         return time.monotonic() - began_s
 
-    sample = min(options.jobs, max(SAMPLE_JOBS, options.jobs // 50))
-    sample_s = await store(workload.jobs(sample, [int(time.time()) + _load.NOT_YET_S]))
-    first_s = int(time.time() + options.margin * (2 + sample_s * options.jobs / sample))
+    allowed_s = options.store_s
+    if not allowed_s:
+        sample = min(options.jobs, max(SAMPLE_JOBS, options.jobs // 50))
+        sample_s = await store(workload.jobs(sample, [int(time.time()) + _load.NOT_YET_S]))
+        allowed_s = options.margin * (1 + sample_s * options.jobs / sample)
+    first_s = int(time.time() + allowed_s) + 2
     minutes_apart = 1 + int(options.jitter + options.margin * options.jobs / 6_000) // 60
     due_times_s = [first_s + 60 * minutes_apart * firing for firing in range(options.firings)]
-    stored_s = await store(workload.jobs(options.jobs, due_times_s))
+    jobs = workload.jobs(options.jobs, due_times_s)
+    stored_s = await store(_interleaved(jobs, options.jobs, extra_jobs(first_s)))
     if time.time() > first_s - 0.6:
-        raise _late(f"storing the jobs took {stored_s:.0f} s")
-    return due_times_s[-1], stored_s
+        raise set_up_late(f"storing the jobs took {stored_s:.0f} s")
+    timing = {"stored_s": round(stored_s, 1), "waited_s": round(first_s - time.time(), 1)}
+    return due_times_s[-1], timing
 
 
-def _late(why: str) -> SystemExit:
-    print(f"not ready at the due time: {why}; raise --margin", file=sys.stderr)
+def _interleaved(jobs: Iterator[Job], count: int, extra: Sequence[Job]) -> Iterator[Job]:
+    for job in extra:
+        yield from islice(jobs, count // len(extra))
+        yield job
+    yield from jobs
+
+
+def set_up_late(why: str) -> SystemExit:
+    print(f"not ready at the due time: {why}; raise --margin or --store-s", file=sys.stderr)
     return SystemExit(EXIT_SET_UP_LATE)
 
 

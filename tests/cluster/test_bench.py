@@ -7,6 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from bench import punctual
+from bench._cluster import Start
 from bench.mixed import FAULTS, run_once
 
 JOBS = 500
@@ -40,3 +44,20 @@ def test_a_small_mixed_herd_loses_nothing(monkeypatch):
     mix = "all,sync,pinned,rates,calendars,dependants"
     found = run_once(f"--jobs={JOBS}", "--namespaces=20", f"--mix={mix}")
     assert {fault: found[fault] for fault in FAULTS} == dict.fromkeys(FAULTS, 0)
+
+
+@pytest.mark.parametrize("shape", ["", "--urgent-in-largest --shared-workers --kill-leader"])
+def test_punctuality_is_measured_for_every_small_job(monkeypatch, shape):
+    monkeypatch.chdir(ROOT)
+    found = run_once(f"--jobs={JOBS}", "--namespaces=5", *shape.split(), module="bench.punctual")
+    assert (found["lost"], found["early"]) == (0, 0)
+    assert found["urgent"]["runs"] == found["ordinary"]["runs"] == 20
+    assert found["steady"]["runs"] >= 1
+    assert all(0 <= found[kind]["share"] <= 1 for kind in ("urgent", "ordinary"))
+    assert found["elections"] >= ("--kill-leader" in shape)
+
+
+def test_a_share_is_the_worst_first_start_over_the_duration():
+    starts = [Start("a", 2, 100, 109), Start("a", 1, 100, 101), Start("b", 1, 100, 102)]
+    expected = {"runs": 2, "p50_ms": 1_500, "max_ms": 2_000, "share": 0.2}
+    assert punctual.lateness(starts, herd_s=10) == expected
