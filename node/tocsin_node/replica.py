@@ -30,6 +30,7 @@ from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.alarms import Alarms
+from tocsin_node.runtime.gathering import Gathering
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import keep_rules
 
@@ -146,6 +147,7 @@ class Replica:
         self.config = config
         self.clock = clock
         self.alarms = Alarms()
+        self.gathering = Gathering(clock.now_ms)
         self.state = State(gc_tuning.leave_out)
         self._engine: Engine | None = None
         self._listeners: list[Listener] = []
@@ -396,6 +398,7 @@ class Replica:
         return results
 
     async def _propose(self, batch: fanout.Batch, timeout: float, reserved: bool) -> list[Result]:
+        self.gathering.release()
         answers = await self.engine.propose_many(
             pack(batch, trim=self.state.schema < SCHEMA), timeout=timeout, reserved=reserved
         )

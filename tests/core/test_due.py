@@ -178,27 +178,6 @@ def test_what_is_due_is_found_however_jobs_have_moved(kept: Kept, seed: int) -> 
         assert len(kept.due._seconds) <= 2 * len(kept.due._buckets) + STALE_MIN + 40
 
 
-def test_jobs_spread_over_a_second_are_not_scanned_again_each_millisecond(m):
-    class Counted(dict):
-        lookups = 0
-
-        def get(self, name):
-            self.lookups += 1
-            return super().get(name)
-
-    kept = Kept(m)
-    kept.jobs = Counted()
-    kept.due = Due(kept.jobs)
-    for number in random.Random(1).sample(range(2_000), 2_000):
-        kept.put(f"a/{number}", T0 + number // 2)
-    for ms in range(1_000):
-        found = {job.name for job in kept.due.jobs(T0 + ms, 100)}
-        assert found == {f"a/{2 * ms}", f"a/{2 * ms + 1}"}
-        for name in found:
-            kept.fire(name, T0 + 60_000)
-    assert kept.jobs.lookups < 20 * 2_000
-
-
 @pytest.mark.parametrize("seed", range(20))
 def test_edits_within_the_current_second_are_found_on_time(m, seed):
     rng, kept = random.Random(seed), Kept(m)
@@ -210,7 +189,5 @@ def test_edits_within_the_current_second_are_found_on_time(m, seed):
         times = {job.name: job.due_time_ms for job in kept.jobs.values() if not job.paused}
         due = sorted(job.name for job in kept.due.jobs(now_ms, 100))
         assert due == sorted(name for name in times if times[name] <= now_ms), f"seed {seed}"
-        later = [ms for ms in times.values() if ms > now_ms]
-        assert kept.due.quiet_until_ms == min([*later, now_ms // 1_000 * 1_000 + 1_000])
         for name in due[: rng.randrange(4)]:
             kept.fire(name, now_ms + rng.randrange(1, 2_000))

@@ -24,7 +24,9 @@ class Line:
 
     def push(self, run, *, priority=5, due_ms=0, handler="h", queue="default"):
         spec = JobSpec(handler, queue=queue, priority=priority)
-        self.ready[run] = Ticket(due_ms, next(self.numbers), run, run, run.split("/")[0], spec)
+        self.ready[run] = Ticket(
+            due_ms, next(self.numbers), run, run, run.split("/")[0], spec, spec.priority
+        )
         self.order.push([self.ready[run]])
 
     def withdraw(self, run):
@@ -155,7 +157,7 @@ def test_the_order_equals_a_full_scan(seed, monkeypatch):
             team, priority = rng.choice("abcd"), rng.choice((3, 5, 8))
             where = {"queue": rng.choice("pqrs"), "handler": rng.choice("xyz")}
             line.push(f"{team}/{step}", priority=priority, due_ms=due_ms, **where)
-            turns.setdefault((priority, team), step)
+            turns.setdefault((priority, team), step - 10_000)  # first turns go first
         elif action < 0.5 and line.ready:
             line.withdraw(rng.choice(list(line.ready)))
         elif action < 0.6:

@@ -208,12 +208,12 @@ async def test_many_jobs_that_wait_for_newer_tzdata_hold_up_nobody_and_are_told_
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     looked = most = 0
-    may_plan = Ticker._may_plan
+    decide = Ticker._decide
 
-    def counted(self: Ticker, job: Job) -> bool:
+    def counted(self: Ticker, job: Job, now_ms: int) -> object:
         nonlocal looked
         looked += 1
-        return may_plan(self, job)
+        return decide(self, job, now_ms)
 
     loop = cast("VirtualLoop", asyncio.get_running_loop())
     pass_time = loop.pass_time
@@ -224,8 +224,7 @@ async def test_many_jobs_that_wait_for_newer_tzdata_hold_up_nobody_and_are_told_
         pass_time(seconds)
 
     monkeypatch.setattr(loop, "pass_time", turn)
-    monkeypatch.setattr(Ticker, "_may_plan", counted)
-    monkeypatch.setattr(ticker, "BACKLOG_MAX", 100)
+    monkeypatch.setattr(Ticker, "_decide", counted)
     node = Node()
     node.ticker = Ticker(node.replica, may_plan_zones=lambda: False)
     async with node:

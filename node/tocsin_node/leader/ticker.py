@@ -4,9 +4,9 @@ Owns when a job is looked at, and that a job has one decision on its way at a ti
 decide itself (planner.py does) and to count on being alone: a decision names the mark it was made
 on, so repeating one, or a second leader's, changes nothing.
 
-It sleeps until the next due time and is woken by changes of jobs; there is no tick. One sleep lasts
-at most two seconds, because cluster time can be set forward or run faster for a while, and no timer
-says so.
+It reads the jobs of the next few seconds into a `FiringOrder`, and adds those that change. It
+sleeps until the next due time; there is no tick. One sleep lasts at most two seconds, because
+cluster time can be set forward or run faster for a while, and no timer says so.
 
 A job that cannot be planned gets an alert and is skipped until it changes or its retry is due. Its
 mark does not move, so no occurrence is lost.
@@ -16,9 +16,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, filterfalse, islice
 
 from msgspec.structs import replace
 
@@ -27,6 +26,7 @@ from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import capacity
+from tocsin_node.leader.firing_order import FiringOrder
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning import planner
 from tocsin_node.raft.errors import RaftError
@@ -35,12 +35,12 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
-BACKLOG_MAX = 10_000  # due jobs that are read from the state at a time
-WALK_STEP = 500  # names looked at in one step, while jobs are left alone that stay due
-CROWDED_MS = 20  # pause before a refill, for each `BACKLOG_MAX` jobs that cannot be planned
+READ_AHEAD_MS = 10_000  # time enough to order a herd of a million before it is due
+READ_STEP = 500  # jobs that are read between two looks at the time slice
+SKIPS_MAX = 500  # outdated names and unplannable jobs that one pass goes through
 NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
-REPLANS_MAX = 500  # such attempts per refill, so that they do not delay other jobs
+REPLANS_MAX = 500  # such attempts per pass, so that they do not delay other jobs
 
 Step = Fires | ReplanJob | ReplanZones
 
@@ -69,12 +69,15 @@ class Ticker(LeaderLoop):
         self._replica = replica
         self._proposer = proposer or replica
         self._may_plan_zones = may_plan_zones
-        self._backlog: deque[Job] = deque()
+        self._order = FiringOrder(replica.state.access.capped_priority)
+        self._horizon_ms = 0  # jobs due before this instant are in the order, or being read
+        self._reading: Iterator[list[Job]] | None = None
+        self._read_ms = 0  # the horizon of the last read that has finished
+        self._read_began_ms = 0
         self._in_flight: set[str] = set()  # jobs with a decision on its way; asked, never walked
         self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
         self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
         self._zones_told = False  # that this node's tzdata is too old, in this term
-        self._look_ms = 0  # as of the last refill, no further job is due before this instant
         self._full = False  # as many runs are waiting as may
         self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
         replica.subscribe(self._on_changes)
@@ -82,7 +85,7 @@ class Ticker(LeaderLoop):
 
     def backlog(self) -> int:
         """How many due jobs are queued to fire next."""
-        return len(self._backlog)
+        return self._order.due_count()
 
     @property
     def suspended(self) -> bool:
@@ -91,21 +94,40 @@ class Ticker(LeaderLoop):
 
     def _on_start(self) -> None:
         """Begins to fire, each job from its mark."""
-        self._backlog.clear()
+        self._forget_order()
         self._in_flight.clear()
         self._unplannable.clear()
         self._replan_ms.clear()
         self._zones_told = False
         self._full = False
 
+    def _forget_order(self) -> None:
+        self._order = FiringOrder(self._replica.state.access.capped_priority)
+        self._horizon_ms, self._read_ms, self._reading = 0, 0, None
+
     async def _clean_up(self) -> None:
+        self._forget_order()
         self._replica.state.alerts.unplannable.clear()
 
     def _on_changes(self, changes: Changes) -> None:
         if self._loop is not None and (changes.jobs or (self._full and changes.runs)):
             if changes.state.alerts.unplannable:
                 self._clear_alerts(changes)
+            self._enqueue(filterfalse(self._in_flight.__contains__, changes.jobs))
             self._wake.set()
+
+    def _enqueue(self, names: Iterable[str]) -> None:
+        """Adds those jobs to the order that are due before the horizon. Reading finds the rest."""
+        horizon_ms = self._horizon_ms
+        jobs = [
+            job
+            for job in filter(None, map(self._replica.state.jobs.get, names))
+            if job.due_time_ms is not None
+            and job.due_time_ms < horizon_ms
+            and not (job.paused or job.deleted)
+        ]
+        if jobs:
+            self._order.add(jobs, self._replica.clock.now_ms())
 
     async def _pass(self) -> None:
         """Proposes some batches of what is due now, or sleeps until something may be."""
@@ -120,14 +142,28 @@ class Ticker(LeaderLoop):
         if room <= 0:
             await self._wake.wait(SLEEP_MS_MAX)
             return
-        if not self._backlog:
-            await self._refill()
-        # As many as there is room for are planned together, since more of them are alike then.
-        steps = await self._plan(min(room, free * BATCH_MAX))
+        try:
+            steps = await self._next_steps(min(room, free * BATCH_MAX))
+        except Exception:
+            self._forget_order()  # it may have lost names
+            raise
         for batch in _batches(steps):
             self._tasks.spawn(self._propose(batch), "proposing scheduled runs")
-        if not (steps or self._backlog):
+        if self._reading is None and not self._order.due_count():
             await self._wake.wait(self._sleep_ms())
+        else:
+            await asyncio.sleep(0)
+
+    async def _next_steps(self, most: int) -> list[Step]:
+        """Plans as many jobs together as there is room for, since more of them are alike then."""
+        now_ms = self._replica.clock.now_ms()
+        self._release_retries()
+        self._read(now_ms)
+        if self._read_ms <= now_ms:
+            return []  # the most urgent job may not have been read yet
+        self._order.advance(now_ms)
+        self._replica.gathering.until_ms = self._order.gathers_until_ms
+        return await self._plan(most)
 
     def _room(self) -> int:
         """How many more runs may wait in the cluster; while there is no room, marks stand still.
@@ -143,54 +179,44 @@ class Ticker(LeaderLoop):
         self._full = room <= 0
         return room
 
-    async def _refill(self) -> None:
-        """Reads from the state what is due.
-
-        Jobs that are left alone stay due, and all of them come before the others. So as soon as
-        there are any, due jobs are gone through in steps; if there are many, with pauses.
-        """
-        state, in_flight = self._replica.state, self._in_flight
-        self._release_retries()
-        if not self._unplannable:
-            now_ms, most = self._replica.clock.now_ms(), BACKLOG_MAX + len(in_flight)
-            due = state.due.jobs(now_ms, most)
-            self._look_ms = state.due.quiet_until_ms if len(due) < most else now_ms
-            self._backlog.extend([job for job in due if job.name not in in_flight])
-            return
-        await asyncio.sleep(len(self._unplannable) // BACKLOG_MAX * CROWDED_MS / 1_000)
-        now_ms = self._replica.clock.now_ms()
-        self._look_ms = now_ms + SECOND_MS
-        for part in state.due.walk(now_ms + SECOND_MS, WALK_STEP):
-            for job in filter(self._may_plan, part):
-                assert job.due_time_ms is not None, f"{job.name} is due and never due"
-                if job.due_time_ms <= now_ms:
-                    self._backlog.append(job)
-                else:
-                    self._look_ms = min(self._look_ms, job.due_time_ms)
-            await asyncio.sleep(0)
-            if len(self._backlog) >= BACKLOG_MAX:
-                self._look_ms = now_ms  # there may be more
-                break
-
-    def _may_plan(self, job: Job) -> bool:
-        name, left_alone = job.name, self._unplannable
-        return name not in self._in_flight and not (left_alone and left_alone.get(name) is job)
+    def _read(self, now_ms: int) -> None:
+        """Reads the jobs of the next seconds from the state, for one time slice."""
+        if self._reading is None:
+            horizon_ms = now_ms - now_ms % SECOND_MS + READ_AHEAD_MS
+            if horizon_ms <= self._horizon_ms:
+                return
+            due = self._replica.state.due
+            self._reading = due.walk(horizon_ms - 1, READ_STEP, from_ms=self._horizon_ms)
+            self._horizon_ms, self._read_began_ms = horizon_ms, now_ms
+        time_slice = TimeSlice(self._replica.clock)
+        for jobs in self._reading:
+            self._order.add(jobs, self._read_began_ms)  # all overdue jobs form one wave
+            if time_slice.expired():
+                return
+        self._reading, self._read_ms = None, self._horizon_ms
 
     async def _plan(self, most: int) -> list[Step]:
-        """Decides jobs of the backlog, giving way to the rest of the node between slices."""
-        jobs, clock, backlog = self._replica.state.jobs, self._replica.clock, self._backlog
+        """Decides the next jobs of the order, yielding to the rest of the node between slices."""
+        jobs, clock, pop = self._replica.state.jobs, self._replica.clock, self._order.pop
         in_flight, left_alone = self._in_flight, self._unplannable
         groups: dict[int, tuple[planner.Answer, list[Job]]] = {}  # by the identity of the answer
         steps: list[Step] = []
         count = 0
         time_slice, now_ms = TimeSlice(clock), clock.now_ms()
         cached = self._may_use_cache()
-        while backlog and count < most:
-            job = backlog.popleft()
-            name = job.name
-            if name in in_flight or jobs.get(name) is not job:
-                continue  # it changed since it was found due; if it still is, it is found again
-            if left_alone and left_alone.get(name) is job:
+        skipped = 0
+        while count < most and skipped < SKIPS_MAX and (name := pop()) is not None:
+            job = jobs.get(name)
+            if (
+                job is None
+                or job.due_time_ms is None
+                or job.due_time_ms > now_ms
+                or job.paused
+                or job.deleted
+                or name in in_flight
+                or (left_alone and left_alone.get(name) is job)
+            ):
+                skipped += 1  # it returns to the order when it changes, lands or is retried
                 continue
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:
@@ -200,6 +226,7 @@ class Ticker(LeaderLoop):
                     now_ms = clock.now_ms()
                     cached = self._may_use_cache()
                 if decided is None:
+                    skipped += 1
                     continue
             in_flight.add(name)
             if isinstance(decided, tuple):
@@ -270,6 +297,7 @@ class Ticker(LeaderLoop):
             await asyncio.sleep(RETRY_MS / 1_000)
         finally:
             self._in_flight.difference_update(names)
+            self._enqueue(names)
             self._wake.set()
 
     def _skip(self, job: Job, cause: str | Exception, *, quiet: bool = False) -> None:
@@ -293,6 +321,7 @@ class Ticker(LeaderLoop):
                 self._replan_ms[name] = elapsed_ms + REPLAN_MS  # a retry would fail again
             else:
                 self._unplannable.pop(name, None)
+                self._enqueue((name,))
 
     def _clear_alerts(self, changes: Changes) -> None:
         """Clears the planning alerts of jobs that fired or were edited, paused or deleted."""
@@ -316,14 +345,12 @@ class Ticker(LeaderLoop):
 
     def _sleep_ms(self) -> int | None:
         """How long nothing can come due; None: until a job changes."""
-        state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        second_ms = state.due.next_ms()
-        if second_ms is None:
-            return None
-        if second_ms > now_ms and not self._unplannable:
-            return min(second_ms - now_ms, SLEEP_MS_MAX)
-        # Jobs that were due at the last refill are in flight, and wake the loop when they are done.
-        return max(1, min(self._look_ms - now_ms, SECOND_MS))
+        now_ms, next_ms = self._replica.clock.now_ms(), self._order.next_ms()
+        if self._read_ms <= now_ms:
+            return 0
+        if next_ms is None:
+            return SLEEP_MS_MAX if self._replica.state.due else None
+        return max(1, min(next_ms - now_ms, SLEEP_MS_MAX))
 
 
 def _progress(job: Job) -> tuple[int, int, int | None, bool]:

@@ -1,6 +1,6 @@
 """Which jobs are due when: names in buckets of a second, for the leader's ticker.
 
-Owns the order in which due jobs are found. An index over the jobs, never replicated. A name stays
+An index over the jobs, never replicated; leader/firing_order.py decides their order. A name stays
 where it was put when its job moves on, and is passed over when it comes up: so a fire costs one
 append, and a bucket of a million names eight bytes for each. A bucket goes with the last name that
 leaves it before its time, which may be years away.
@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection, Iterator
+from itertools import chain
 from operator import attrgetter
 
 from tocsin_node.core.model import SECOND_MS, Job
 
 STALE_MIN = 64  # names that have left, below which a bucket is not gone through
 HEAD_STEP = 64  # names at the head of a bucket that are looked at together, at most
-FOUND_STEP = 500  # names that are copied out of a bucket at a time
-SORTED_MAX = 20_000  # names in a bucket that is sorted in one step
+WALK_STEP = 500  # names that `jobs` looks at together
+SECONDS_PROBED = 64  # a longer span is searched in the heap
 
 _due_time_ms_of = attrgetter("due_time_ms")
 
@@ -28,22 +29,9 @@ class Due:
     Args:
         jobs: the jobs themselves, by name; read to tell which names are still where they belong.
         on_names: told of each list of names when it is made; it may grow to a million.
-
-    Attributes:
-        quiet_until_ms: after a call of `jobs` that stayed below its limit, no further job comes due
-            before this instant, unless jobs change.
     """
 
-    __slots__ = (
-        "_buckets",
-        "_heads",
-        "_jobs",
-        "_on_names",
-        "_seconds",
-        "_sorted",
-        "_stale",
-        "quiet_until_ms",
-    )
+    __slots__ = ("_buckets", "_heads", "_jobs", "_on_names", "_seconds", "_stale")
 
     def __init__(
         self, jobs: dict[str, Job], on_names: Callable[[Collection[str]], None] = lambda names: None
@@ -56,8 +44,10 @@ class Due:
         self._seconds: list[
             int
         ] = []  # heap of the keys of _buckets, of some twice, and of gone ones
-        self._sorted: tuple[list[str], int] = [], 0  # a bucket in due order, and its length then
-        self.quiet_until_ms = 0
+
+    def __bool__(self) -> bool:
+        """Whether a job may be due at any time."""
+        return bool(self._buckets)
 
     def add(self, job: Job) -> None:
         """Notes when a job is due, if it is."""
@@ -67,7 +57,6 @@ class Due:
         second = due_ms // SECOND_MS
         bucket = self._buckets.get(second)
         if bucket is None:
-            self.next_ms()  # on a node that does not lead, nobody else drops what is over
             self._buckets[second] = job.name
             heapq.heappush(self._seconds, second)
         elif isinstance(bucket, list):
@@ -139,31 +128,26 @@ class Due:
         return None
 
     def jobs(self, now_ms: int, limit: int) -> list[Job]:
-        """At most `limit` jobs that are due at an instant, those that are due longest first."""
+        """At most `limit` jobs that are due at an instant, by second."""
+        self.next_ms()
         found: dict[str, Job] = {}
-        looked_at: list[int] = []
-        self.quiet_until_ms = (now_ms // SECOND_MS + 1) * SECOND_MS
-        while len(found) < limit and self._seconds and self._seconds[0] * SECOND_MS <= now_ms:
-            second = heapq.heappop(self._seconds)
-            if not self._has_any(second):
-                self._drop(second)
-            elif not looked_at or looked_at[-1] != second:
-                looked_at.append(second)
-                self._find(second, now_ms, limit, found)
-        for second in looked_at:
-            heapq.heappush(self._seconds, second)
+        for job in chain.from_iterable(self.walk(now_ms, min(limit, WALK_STEP) or 1)):
+            if len(found) == limit:
+                break
+            found[job.name] = job
         return list(found.values())
 
-    def walk(self, now_ms: int, step: int) -> Iterator[list[Job]]:
-        """The jobs that are due at an instant, those that are due longest first, in parts.
+    def walk(self, now_ms: int, step: int, *, from_ms: int = 0) -> Iterator[list[Job]]:
+        """The jobs that are due at an instant, by second, in parts.
 
         Jobs may change between two parts: one that changes may be passed over, and is only found
         by the next walk; one that no longer is due is not found. A job may be found twice.
 
         Args:
             step: how many names one part looks at; it may hold fewer jobs.
+            from_ms: the start of the first second to look at.
         """
-        for second in self._seconds_until(now_ms):
+        for second in self._seconds_between(from_ms // SECOND_MS, now_ms // SECOND_MS):
             bucket = self._buckets.get(second, ())
             names = [bucket] if isinstance(bucket, str) else bucket
             for at in range(self._heads.get(second, 0), len(names), step):
@@ -171,48 +155,18 @@ class Due:
                 found = [job for job in jobs if job is not None and _due_in(job, second)]
                 yield [job for job in found if (job.due_time_ms or 0) <= now_ms]
 
-    def _seconds_until(self, now_ms: int) -> list[int]:
-        """The seconds that have begun, in order; those of the heap that come later are not met."""
-        found: list[int] = []
+    def _seconds_between(self, first: int, last: int) -> list[int]:
+        """The seconds that have a bucket, in order; both ends are inclusive."""
+        if last - first < SECONDS_PROBED:
+            return [second for second in range(first, last + 1) if second in self._buckets]
+        found: dict[int, None] = {}
         branches = [0]
         while branches:
             at = branches.pop()
-            if at < len(self._seconds) and self._seconds[at] * SECOND_MS <= now_ms:
-                found.append(self._seconds[at])
+            if at < len(self._seconds) and self._seconds[at] <= last:
+                found[self._seconds[at]] = None
                 branches += (2 * at + 1, 2 * at + 2)
-        return sorted(found)
-
-    def _find(self, second: int, now_ms: int, limit: int, found: dict[str, Job]) -> None:
-        bucket = self._buckets[second]
-        names = bucket if isinstance(bucket, list) else [bucket]
-        # A job whose due time changes is appended, so the order holds while the length does.
-        is_sorted = self._sorted[0] is names and self._sorted[1] == len(names)
-        first_ms, end_ms = second * SECOND_MS, (second + 1) * SECOND_MS
-        head, later = self._heads.get(second, 0), 0
-        for at in range(head, len(names), FOUND_STEP):
-            for job in map(self._jobs.get, names[at : at + FOUND_STEP]):
-                if job is None or (due_ms := job.due_time_ms) is None:
-                    continue
-                if not first_ms <= due_ms < end_ms or job.paused or job.deleted:
-                    continue
-                if due_ms > now_ms:
-                    self.quiet_until_ms, later = min(self.quiet_until_ms, due_ms), later + 1
-                    if is_sorted:
-                        return
-                elif len(found) < limit:
-                    found[job.name] = job
-                else:
-                    return
-        if later > 1 and len(names) - head <= SORTED_MAX:
-            self._sort(second, names[head:])
-
-    def _sort(self, second: int, names: list[str]) -> None:
-        """Orders the current second, which jitter makes the leader search every millisecond."""
-        jobs = [job for job in map(self._jobs.get, names) if job and _due_in(job, second)]
-        names = list(dict.fromkeys([job.name for job in sorted(jobs, key=_due_time_ms_of)]))
-        self._drop(second)
-        self._keep(second, names)
-        self._sorted = names, len(names)
+        return sorted(second for second in found if second >= first)
 
     def _has_any(self, second: int) -> bool:
         """Whether the second has a job, once the names at its head that have left are gone."""
@@ -224,18 +178,23 @@ class Due:
         return self._move_head(second, bucket, len(bucket)) < len(bucket)
 
     def pass_over(self, count: int) -> None:
-        """Passes over names that have left the head of the first bucket, about `count` at most.
+        """Drops about `count` names that have left the first buckets, and buckets that are empty.
 
-        Called after jobs have changed, with some more than these. On a node that does not lead,
-        nobody asks for `next_ms` until a second gets its first job: that would then go through all
-        jobs that have fired since, in one step.
+        Called after jobs have changed, with a larger count, so that no single step is long.
         """
-        if not self._seconds:
-            return
-        second = self._seconds[0]
-        bucket = self._buckets.get(second)
-        if isinstance(bucket, list):
-            self._move_head(second, bucket, min(self._heads.get(second, 0) + count, len(bucket)))
+        while self._seconds and count > 0:
+            second = self._seconds[0]
+            bucket = self._buckets.get(second)
+            if isinstance(bucket, list):
+                head = self._heads.get(second, 0)
+                if self._move_head(second, bucket, min(head + count, len(bucket))) < len(bucket):
+                    return
+                count -= len(bucket) - head
+            elif bucket is not None and self._is_due_in(bucket, second):
+                return
+            heapq.heappop(self._seconds)
+            self._drop(second)
+            count -= 1
 
     def _move_head(self, second: int, bucket: list[str], end: int) -> int:
         """Moves the head of a bucket to the first name that is where it belongs, or to `end`."""

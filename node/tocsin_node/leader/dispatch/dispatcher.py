@@ -96,6 +96,7 @@ class Dispatcher(LeaderLoop):
     def _on_start(self) -> None:
         self.begun_ms = self._replica.clock.elapsed_ms()
         state = self._replica.state
+        self._placement.read_caps(state.access.namespaces)
         self._inherited = itertools.chain(list(state.leases), list(state.waiting))
 
     def _on_stop(self) -> None:

@@ -78,6 +78,8 @@ class Placement:
         self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
         self._interrupted: set[Offer] = set()  # their last search ran out of skips or time
         self._regrouping = False
+        self._caps: dict[str, int] = {}  # of the namespaces whose priority is capped
+        self._recapped: set[str] = set()  # their tickets have outdated priorities
 
     def place_of(self, run: str) -> Place:
         ticket = self._tickets.get(run)
@@ -85,7 +87,8 @@ class Placement:
 
     def has_work(self) -> bool:
         """Whether `update` or `pick` can make progress without a further event."""
-        return bool(self._freed or self._reopening or self.ready.candidates or self.ready.outdated)
+        pending = self._freed or self._reopening or self._recapped
+        return bool(pending or self.ready.candidates or self.ready.outdated)
 
     def next_time_ms(self) -> int | None:
         """When a delayed run is due or a rate limit admits a run."""
@@ -98,6 +101,7 @@ class Placement:
         """Gives each waiting run a new ticket, unless its grant is in flight."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         tickets, blocker, ready = self._tickets, self.capacity.blocker, list[Ticket]()
+        caps = self._caps
         for run, number in zip(runs, self._numbers, strict=False):
             name, job, origin = run.name, run.job, run.origin
             if name in tickets:
@@ -106,7 +110,10 @@ class Placement:
                 self._withdraw(tickets[name])
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
-            ticket = Ticket(origin.due_time_ms, number, name, job, namespace, spec, size_bytes, own)
+            priority = min(spec.priority, caps[namespace]) if namespace in caps else spec.priority
+            ticket = Ticket(
+                origin.due_time_ms, number, name, job, namespace, spec, priority, size_bytes, own
+            )
             tickets[name] = ticket
             if not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
@@ -154,11 +161,21 @@ class Placement:
         """Rechecks the queues, namespaces, jobs and keys whose settings an entry changed."""
         if changes.gates:
             self._recheck(changes.gates)
+            self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
             self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
             self.recheck_all()  # a queue may have been granted to a namespace
         for name in changes.edited if self._blocked else ():
             if (job := changes.state.jobs.get(name)) is not None:
                 self._free(name, job.template)
+
+    def read_caps(self, namespaces: Iterable[str]) -> None:
+        """Follows the priority caps of namespaces, also for runs that already wait."""
+        for namespace in namespaces:
+            cap = self._replica.state.access.policy(namespace).max_priority
+            if cap != self._caps.pop(namespace, None) and self._tickets:
+                self._recapped.add(namespace)
+            if cap is not None:
+                self._caps[namespace] = cap
 
     def recheck_all(self) -> None:
         self._freed.update(dict.fromkeys(self._blocked))
@@ -183,6 +200,11 @@ class Placement:
             yield from self.ready.regroup()
             self._regrouping = False
             yield from self._regroup_blocked()
+        recapped, self._recapped = self._recapped, set()
+        for ticket in list(self._tickets.values()) if recapped else ():
+            if ticket.namespace in recapped and ticket.place in (READY, BLOCKED):
+                self.place((self._replica.state.runs[ticket.run],))
+            yield
         now_ms = self._replica.clock.now_ms()
         while self._delayed and self._delayed[0][0] <= now_ms:
             _, ticket = heappop(self._delayed)
@@ -357,7 +379,7 @@ class Placement:
             if (session := self._idle_session(sessions, spec)) is not None:
                 batch = batches.setdefault(session, Batch(session))
                 payload = job.payload if own_payload is None else own_payload
-                ticket = Ticket(0, 0, run, name, namespace, spec, place=GRANTING)
+                ticket = Ticket(0, 0, run, name, namespace, spec, 0, place=GRANTING)
                 self._tickets[run] = ticket
                 batch.tickets.append(ticket)
                 self.capacity.reserve_run(ticket, batch.reserved)

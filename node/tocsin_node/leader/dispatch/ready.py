@@ -34,6 +34,7 @@ GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs a
 # to spread that cost to this many corrections per run.
 CORRECTIONS_PER_RUN = 4
 SEQUENCE_MIN = 8  # tickets in a heap, from which those that arrive in order bypass it
+FIRST_TURNS = 2**24  # turn numbers that are reserved for the first turns of namespaces
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
@@ -60,13 +61,14 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     job: str
     namespace: str
     spec: JobSpec  # its own payload may be missing
+    priority: int  # after the cap of its namespace
     size_bytes: int = 0  # of the payload and the checkpoint
     job_runs: RunIndex | None = None  # None for a run that is granted as it is created
     place: Place = NOWHERE
 
     def rank(self) -> int:
         """Orders runs of different priorities, lowest first."""
-        return self.due_time_ms - self.spec.priority * AGING_MS
+        return self.due_time_ms - self.priority * AGING_MS
 
 
 @dataclass(slots=True, eq=False)
@@ -161,7 +163,8 @@ class ReadyOrder:
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}  # by queue
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
-        self._numbers = itertools.count(1)
+        self._numbers = itertools.count(FIRST_TURNS)
+        self._first_turns = itertools.count(1)  # a namespace's first turn precedes any second one
         self._due_counts: Counter[int] = Counter()  # ready runs by due time
         self._count = 0
         self._garbage = 0  # withdrawn tickets that are still stored
@@ -289,15 +292,15 @@ class ReadyOrder:
 
     def _insert(self, tickets: Sequence[Ticket]) -> None:
         for ticket in tickets:
-            ticket.place, spec = READY, ticket.spec
+            ticket.place, spec, priority = READY, ticket.spec, ticket.priority
             pool = self._pool_by_key.get((spec.queue, spec.handler)) or self.pool_of(spec)
-            level = pool.levels.get(spec.priority)
+            level = pool.levels.get(priority)
             if level is None:
                 offers, limited, _ = pool.signature
                 if not offers:
                     pool.unserved.append(ticket)
                     continue
-                level = pool.levels[spec.priority] = _Level(spec.priority, limited, list(offers))
+                level = pool.levels[priority] = _Level(priority, limited, list(offers))
             queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
             if queue.sequence is None:
                 if len(queue.tickets) >= SEQUENCE_MIN:
@@ -312,7 +315,7 @@ class ReadyOrder:
     def _add_queue(self, level: _Level, namespace: str) -> ReadyQueue:
         turn = self._turns.get((level.priority, namespace))
         if turn is None:
-            turn = _Turn((NAMESPACE, namespace), next(self._numbers))
+            turn = _Turn((NAMESPACE, namespace), next(self._first_turns))
             self._turns[level.priority, namespace] = turn
         turn.queue_count += 1
         self._widest = max(self._widest, turn.queue_count)

@@ -63,6 +63,7 @@ class ReportMerger:
         return True
 
     async def _propose(self, merged: _Merged) -> None:
+        await self._replica.gathering.wait()
         if self._open is merged:
             self._open = None
         results = None

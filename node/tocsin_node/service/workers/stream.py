@@ -493,6 +493,7 @@ class SessionStream:
         releases = [command for command in commands if isinstance(command, Release)]
         leases.seal(releases)
         try:
+            await replica.gathering.wait()
             while True:
                 try:
                     return await replica.execute_many(commands, reserved=True)

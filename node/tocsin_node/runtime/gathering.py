@@ -1,0 +1,46 @@
+"""Lets workers' reports share the next log entry while fires are being gathered.
+
+Under steady load the leader commits an entry for each batch of fires anyway, and a small entry
+costs every node as much as several runs do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+GATHER_MS = 50  # the longest that a fire or a report waits for others
+
+
+class Gathering:
+    """The proposals that wait for another one.
+
+    Attributes:
+        until_ms: nothing waits from this instant on. The ticker sets it.
+    """
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self.until_ms = 0
+        self._waiting: list[asyncio.Future[None]] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def wait(self) -> None:
+        """Returns when something else is proposed, or at once if the cluster is quiet."""
+        if self._now_ms() >= self.until_ms:
+            return
+        loop = asyncio.get_running_loop()
+        if self._timer is None:
+            self._timer = loop.call_later(GATHER_MS / 1_000, self.release)
+        self._waiting.append(released := loop.create_future())
+        await released
+
+    def release(self) -> None:
+        """Called before each proposal, so that those who wait join its entry."""
+        if self._timer is None:
+            return
+        self._timer.cancel()
+        self._timer, waiting, self._waiting = None, self._waiting, []
+        for released in waiting:
+            if not released.done():
+                released.set_result(None)
