@@ -10,7 +10,7 @@ from datetime import timedelta
 from tests.scheduler_sim.workers import HANDLERS, QUEUES
 from tocsin.errors import Unavailable
 from tocsin.schedule import Cron
-from tocsin.types import Job, OverlapPolicy, Queue, RetryPolicy
+from tocsin.types import After, Job, OverlapPolicy, Queue, RateLimit, RetryPolicy
 from tocsin_node.core.model import RunState
 
 JOBS = ("default/a", "default/b", "default/c")
@@ -30,6 +30,9 @@ def definition(sim, name):
         lease_duration=timedelta(seconds=choice((3, 4, 6))),
         attempt_timeout=choice((None, None, timedelta(seconds=2))),
         max_concurrent_runs=choice((0, 0, 0, 2)),
+        concurrency_key=choice(("", "", "", "shared")),
+        start_deadline=choice((None, None, None, timedelta(seconds=2))),
+        after=choice(((), (After(JOBS[0], "ANY"),))) if name == JOBS[-1] else (),
         retry_policy=RetryPolicy(
             max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
         ),
@@ -89,8 +92,11 @@ async def pause_queue(sim, job):
 
 
 async def limit_queue(sim, job):
-    limit = sim.rng.choice((0, 1, 3))
-    await sim.client.set_queue(Queue(name=sim.rng.choice(QUEUES), max_concurrent_runs=limit))
+    choice = sim.rng.choice
+    limit, rate = choice((0, 1, 3)), choice((None, RateLimit(5)))
+    await sim.client.set_queue(
+        Queue(name=choice(QUEUES), max_concurrent_runs=limit, rate_limit=rate)
+    )
 
 
 async def recreate(sim, job):

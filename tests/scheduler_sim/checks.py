@@ -1,8 +1,13 @@
 """What must hold. To add a check, subclass `Check` and list it in `CHECKS`."""
 
 from collections import Counter
+from operator import attrgetter
 
-from tocsin_node.core.model import RunState, idempotency_key
+from tocsin_node.core.model import AttemptOutcome, RunState, idempotency_key
+
+# Seconds between the passes of the leader's self-check. At its real pace it could not raise an
+# alarm within one history. Its three passes must still outlast a stall, or an unconfirmed lease.
+SELF_CHECK_PAUSE = 1.5
 
 
 class Check:
@@ -76,6 +81,30 @@ class StartsWithinAttempts(Check):
         assert count <= allowed, f"{run.name} started {count} times with max_attempts {allowed}"
 
 
+class LeaseCoversAttempt(Check):
+    """A handler starts only under a live lease, and is told to stop before that lease expires."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._starts = {}
+
+    def started(self, start):
+        token = self.history.state.leases.get(start.run)
+        assert token == start.token, f"{start.run} started after lease {start.token} had ended"
+        self._starts[start.run] = start
+
+    def run_changed(self, run):
+        start = self._starts.get(run.name)
+        if start is None or not run.attempts or run.attempts[-1].token != start.token:
+            return
+        del self._starts[run.name]
+        outcome = run.attempts[-1].outcome
+        assert outcome is not AttemptOutcome.RELEASED, f"{run.name} was released after it started"
+        if not start.ended and not start.worker.dead:
+            control = start.context.control
+            assert control._cause or control.overdue(), f"{run.name} is {outcome} but not stopped"
+
+
 class TokensRise(Check):
     def __init__(self, sim):
         super().__init__(sim)
@@ -98,7 +127,13 @@ class NoFalseAlarm(Check):
             if not node.loop.frozen:
                 alarms = node.group.replica.alarms.by_kind(leads=node.group.leadership.serves)
                 del alarms["replication"]
+                if not self._can_commit(node):
+                    del alarms["overlooked"]
                 assert not any(alarms.values()), f"{node.id} raised an alarm: {alarms}"
+
+    def _can_commit(self, node):
+        log, now = self.sim.cluster.log, self.sim.world.now
+        return node is self.sim.cluster.leader and now > log.stalled_until + 2 * SELF_CHECK_PAUSE
 
 
 class EveryRunEnds(Check):
@@ -131,11 +166,43 @@ class EveryJobFiresAgain(Check):
         ]
 
 
+class NothingIsLeftOver(Check):
+    """A leaked slot or reservation would slowly starve a cluster, long after this history."""
+
+    _LEADER = (
+        *("holders._held", "holders._holder_of", "holders._cancelled", "progress", "_leases._live"),
+        *("_placement._tickets", "_placement._blocked", "_placement.ready"),
+        *("_placement.capacity._reserved", "_placement.capacity._granting"),
+    )
+    _SESSION = ("granting", "granting_bytes", "unseen_items")
+    _WORKER = ("table", "_running", "_unconfirmed", "_waiting", "_unacknowledged", "_lost")
+
+    def awaited(self):
+        if self.sim.cluster.leader is None:
+            return ["there is no leader"]
+        dispatcher = self.sim.cluster.leader.group.dispatcher
+        parts = [("the leader", dispatcher, self._LEADER)]
+        for worker in self.sim.workers:
+            session = worker.session and dispatcher.sessions.get(worker.instance_id)
+            if not session or session.free() <= 0:
+                return [f"{worker.id} cannot be given work"]
+            parts.append((worker.id, worker.session, self._WORKER))
+            parts.append((f"the session of {worker.id}", session, self._SESSION))
+        return [
+            f"{name} still has {field}"
+            for name, part, fields in parts
+            for field in fields
+            if attrgetter(field)(part)
+        ]
+
+
 CHECKS = (
     ExecutedAsRecorded,
     StartsWithinAttempts,
+    LeaseCoversAttempt,
     TokensRise,
     NoFalseAlarm,
     EveryRunEnds,
     EveryJobFiresAgain,
+    NothingIsLeftOver,
 )

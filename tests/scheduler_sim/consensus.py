@@ -5,6 +5,7 @@ is lost, only some of its uncommitted entries survive, and it may go on believin
 To save time, a follower applies the log only when it is elected.
 """
 
+import math
 from collections import deque
 
 from tocsin_node.embedded.engine import EmbeddedEngine, Log
@@ -16,6 +17,7 @@ class SlowLog(Log):
 
     def __init__(self, sim, node_ids):
         super().__init__(node_ids)
+        self.stalled_until = -math.inf
         self._sim = sim
         self._latency = sim.rng.choice((0.002, 0.01, 0.05))
         self._clear_time = 0.0
@@ -27,6 +29,7 @@ class SlowLog(Log):
     def stall(self, seconds):
         """Nothing is committed or confirmed for a while, as with slow disks."""
         self._clear_time = max(self._clear_time, self._sim.world.now + seconds)
+        self.stalled_until = self._clear_time
 
     def replicate(self, engine, entry):
         if self._is_led_by(engine, engine.term):

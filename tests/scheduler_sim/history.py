@@ -22,6 +22,7 @@ class Start:
         self.context = context
         self.run = context.run
         self.token = context.fencing_token
+        self.ended = False
 
 
 class History:

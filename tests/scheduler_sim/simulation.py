@@ -5,9 +5,10 @@ import itertools
 import logging
 import random
 from datetime import UTC, datetime
+from unittest import mock
 
 from tests.scheduler_sim import actions, workers
-from tests.scheduler_sim.checks import CHECKS
+from tests.scheduler_sim.checks import CHECKS, SELF_CHECK_PAUSE
 from tests.scheduler_sim.faults import FAULTS
 from tests.scheduler_sim.history import History
 from tests.scheduler_sim.network import Endpoint
@@ -16,6 +17,7 @@ from tests.scheduler_sim.process import Host, Loop, isolated
 from tests.sim.loop import World
 from tocsin.client import AsyncClient
 from tocsin.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound
+from tocsin_node.leader import self_check
 from tocsin_node.schedule import use_packaged_zones
 
 STEPS = 10  # instants at which actions or a fault begin
@@ -38,7 +40,8 @@ def play(seed, *, checks=CHECKS, script=None, verbose=False):
     """
     use_packaged_zones()
     sim = Simulation(seed, checks, verbose)
-    with isolated(sim.world, seed), _logging_to(sim):
+    quick_self_check = mock.patch.object(self_check, "PAUSE_S", SELF_CHECK_PAUSE)
+    with isolated(sim.world, seed), quick_self_check, _logging_to(sim):
         try:
             sim.start()
             (script or Simulation.random_steps)(sim)

@@ -21,6 +21,7 @@ class WorkerProcess:
         self.id = f"w{sim.number()}"
         self.queues = queues
         self.dead = False
+        self.session = None
         self.session_loop, self.handler_loop = Loop(sim), Loop(sim)
         self.endpoint = Endpoint(sim, self.session_loop)
         self._sim = sim
@@ -30,6 +31,10 @@ class WorkerProcess:
             self.worker.add_handler(name, self._handler(name), raw=True)
         self.handler_loop.call_soon(self._open)
         sim.workers.append(self)
+
+    @property
+    def instance_id(self):
+        return self.session._identity.instance_id
 
     def freeze_for(self, seconds):
         self.session_loop.freeze_for(seconds)
@@ -49,10 +54,11 @@ class WorkerProcess:
 
     def _open(self):
         setting = Setting(clock=self.session_loop.time, now=self._sim.now)
-        self.session_loop.spawn(self._serve(self.worker._open(self.endpoint.pool, setting=setting)))
+        self.session = self.worker._open(self.endpoint.pool, setting=setting)
+        self.session_loop.spawn(self._serve())
 
-    async def _serve(self, session):
-        await session.run()
+    async def _serve(self):
+        await self.session.run()
         self.kill(silent=False)  # it was drained
 
     def _handler(self, name):
@@ -62,7 +68,10 @@ class WorkerProcess:
             sim.history.started(start)
             behaviour = sim.rng.choice(sim.behaviours) if sim.faulty else succeed
             sim.note(f"{self.id} starts {context.run}, token {start.token}: {behaviour.__name__}")
-            await behaviour(sim, self, context)
+            try:
+                await behaviour(sim, self, context)
+            finally:
+                start.ended = True
             return sim.history.returned(start)
 
         return handle
