@@ -55,7 +55,7 @@ async def trigger(sim, job):
 
 
 async def trigger_many(sim, job):
-    await sim.client.trigger_many([job, *sim.rng.choices(JOBS, k=3)])
+    await sim.client.trigger_many([job, *sim.rng.choices(JOBS, k=sim.rng.randint(1, 6))])
 
 
 async def retry(sim, job):

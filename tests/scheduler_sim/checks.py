@@ -119,7 +119,7 @@ class TokensRise(Check):
         self._leases[run.name] = now
 
 
-class NoFalseAlarm(Check):
+class NoAlarm(Check):
     """Nothing here needs an operator, except that nodes are down."""
 
     def tick(self):
@@ -201,7 +201,7 @@ CHECKS = (
     StartsWithinAttempts,
     LeaseCoversAttempt,
     TokensRise,
-    NoFalseAlarm,
+    NoAlarm,
     EveryRunEnds,
     EveryJobFiresAgain,
     NothingIsLeftOver,

@@ -65,10 +65,11 @@ def lose_frames_then_die(sim, worker):
 
 @on_workers
 def go_deaf_then_die(sim, worker):
-    """The worker misses its assignments, but sends heartbeats until shortly before it redials."""
+    """The worker misses its assignments, goes on sending heartbeats, and never reconnects."""
     for connection in worker.endpoint.connections():
         connection.down.frames_left = 0
-    sim.later(sim.rng.uniform(SILENCE_MAX - 1, SILENCE_MAX), lambda: worker.kill(silent=True))
+    worker.endpoint.cut_off = True
+    sim.later(sim.rng.uniform(SILENCE_MAX - 1, SILENCE_MAX + 1), lambda: worker.kill(silent=True))
 
 
 @on_workers

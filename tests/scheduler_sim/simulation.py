@@ -176,7 +176,7 @@ class Simulation:
         self.note("healed")
         self.check("healed")
         deadline = self.world.now + RECOVER_WITHIN
-        while awaited := [each for check in self._checks for each in check.awaited()]:
+        while awaited := self._awaited():
             if self.world.now > deadline:
                 self.fail(f"{RECOVER_WITHIN:g} s after the last fault, {'; '.join(awaited)}")
             self.run_for(0.1)
@@ -190,6 +190,10 @@ class Simulation:
                 return
             self.world.run_for(0.05)
         raise AssertionError(f"seed {self.seed}: tasks do not end when cancelled")
+
+    def _awaited(self):
+        checks = self._checks
+        return [f"{type(check).__name__}: {each}" for check in checks for each in check.awaited()]
 
     def _actions_done(self):
         while self._actions and self._actions[-1].done():
@@ -209,7 +213,8 @@ def _logging_to(sim):
         def emit(self, record):
             if sim.verbose:
                 print(f"{sim.world.now:8.3f}     {record.name}: {record.getMessage()}")
-            if record.levelno >= logging.ERROR:
+            is_alarm = str(record.msg).startswith("alarm:")  # `NoAlarm` judges these
+            if record.levelno >= logging.ERROR and not is_alarm:
                 sim.fail(f"logged: {record.getMessage()}", record.exc_info and record.exc_info[1])
 
     handler = Handler()

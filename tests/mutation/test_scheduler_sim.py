@@ -1,0 +1,85 @@
+"""The scheduler simulation finds planted bugs with random seeds alone.
+
+Each mutant is given only the check that should notice it, so that no other failure can pass for it.
+"""
+
+import functools
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught, seeds
+from tests.scheduler_sim import checks
+from tests.scheduler_sim.simulation import Violation, play
+from tocsin.worker._lease import LeaseTable
+from tocsin.worker._session import Session
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.self_check import SelfCheck
+
+SEEDS_MAX = 1_000
+
+
+def _by(check):
+    def play_seed(seed):
+        try:
+            play(seed, checks=(check,))
+        except Violation as violation:
+            if check.__name__ not in str(violation):
+                raise RuntimeError("the mutant failed for another reason") from violation
+            print(violation)
+            raise
+
+    return seeds(play_seed, SEEDS_MAX)
+
+
+_shared_deadline_moves = functools.partial(
+    Mutation,
+    function=Leases._is_unread,
+    old="live.deadline_ms = until_ms",
+    new="live.deadline_ms = grant.confirm_until_ms = until_ms",
+)
+
+MUTATIONS = (
+    _shared_deadline_moves("a dead worker's lease never ends", noticed_by=_by(checks.EveryRunEnds)),
+    _shared_deadline_moves("an overlooked lease raises an alarm", noticed_by=_by(checks.NoAlarm)),
+    Mutation(
+        "a handler starts before its lease is confirmed",
+        Session._take_assignments,
+        "self._wake_if_due()",
+        "for each in self._unconfirmed: each[0].confirmed = True\n    self._start_confirmed()",
+        noticed_by=_by(checks.StartsWithinAttempts),
+    ),
+    Mutation(
+        "a run executes the definition from before an edit",
+        Dispatcher._assign,
+        "spec, stage = run.template, run.stage",
+        "spec, stage = ticket.spec, run.stage",
+        noticed_by=_by(checks.ExecutedAsRecorded),
+    ),
+    Mutation(
+        "an edited run goes to a worker of its old queue",
+        Dispatcher._assign,
+        "not session.serves(spec)",
+        "False",
+        noticed_by=_by(checks.ExecutedAsRecorded),
+    ),
+    Mutation(
+        "a handler outlasts its lease",
+        LeaseTable._renew,
+        "_deadline(sent, lease.duration)",
+        "_deadline(sent, 2 * lease.duration)",
+        noticed_by=_by(checks.LeaseCoversAttempt),
+    ),
+    Mutation(
+        "a paused job raises a false alarm",
+        SelfCheck._unfired,
+        "job.paused or ",
+        "",
+        noticed_by=_by(checks.NoAlarm),
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)
