@@ -1,6 +1,6 @@
 """The scheduler simulation finds planted bugs with random seeds alone.
 
-Each mutant is given only the check that should notice it, so that no other failure can pass for it.
+Each mutant names the check that must notice it, so that no other failure can pass for it.
 """
 
 import functools
@@ -19,10 +19,10 @@ from tocsin_node.leader.self_check import SelfCheck
 SEEDS_MAX = 1_000
 
 
-def _by(check):
+def _by(check, *, waits_for=()):
     def play_seed(seed):
         try:
-            play(seed, checks=(check,))
+            play(seed, checks=(check, *waits_for))
         except Violation as violation:
             if check.__name__ not in str(violation):
                 raise RuntimeError("the mutant failed for another reason") from violation
@@ -41,7 +41,10 @@ _shared_deadline_moves = functools.partial(
 
 MUTATIONS = (
     _shared_deadline_moves("a dead worker's lease never ends", noticed_by=_by(checks.EveryRunEnds)),
-    _shared_deadline_moves("an overlooked lease raises an alarm", noticed_by=_by(checks.NoAlarm)),
+    _shared_deadline_moves(
+        "an overlooked lease raises an alarm",
+        noticed_by=_by(checks.NoAlarm, waits_for=[checks.EveryRunEnds]),
+    ),
     Mutation(
         "a handler starts before its lease is confirmed",
         Session._take_assignments,

@@ -80,6 +80,23 @@ def cut_off_worker(sim, worker):
 
 
 @on_workers
+def disturb_handshakes(sim, worker):
+    """A Hello can arrive after the worker has given up on it and opened another session."""
+
+    def disturb(connection):
+        pipe = sim.rng.choice((connection.up, connection.down))
+        if sim.rng.random() < 0.6:
+            pipe.hold(sim.lasting())
+        elif sim.rng.random() < 0.5:
+            pipe.frames_left = min(pipe.frames_left, sim.rng.randint(0, 3))
+
+    worker.endpoint.on_connect = disturb
+    sim.later(sim.duration(), setattr, worker.endpoint, "on_connect", None)
+    for connection in worker.endpoint.connections():
+        sim.later(sim.rng.uniform(0, 0.05), connection.reset)
+
+
+@on_workers
 def freeze_worker(sim, worker):
     worker.freeze_for(sim.lasting())
 
@@ -137,6 +154,7 @@ def kill_leader(sim):
 
 FAULTS = (
     *(hold_frames, delay_frames, lose_frames, lose_frames_then_reset, lose_frames_then_die),
-    *(go_deaf_then_die, cut_off_worker, freeze_worker, kill_worker, stop_worker, lose_responses),
+    *(go_deaf_then_die, cut_off_worker, disturb_handshakes),
+    *(freeze_worker, kill_worker, stop_worker, lose_responses),
     *(stall_commits, hand_over, isolate_leader, freeze_leader, kill_leader),
 )

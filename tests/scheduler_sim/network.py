@@ -58,6 +58,8 @@ class Connection:
         elif node.dead:
             self.down.send(self.responses.put_nowait, wire._unreachable())
         endpoint.sim.connections[self] = None
+        if endpoint.on_connect is not None:
+            endpoint.on_connect(self)
 
     def reset(self):
         """Both ends learn that the connection broke."""
@@ -117,6 +119,7 @@ class Endpoint:
         self.sim = sim
         self.loop = loop
         self.cut_off = False  # new connections get no response
+        self.on_connect = None  # a fault that strikes each new connection
 
     def pool(self):
         return Pool(self.sim.cluster.addresses, dial=self.dial)
