@@ -103,7 +103,10 @@ bench-peers: .venv/.installed .tools/peers/.installed ## compare with other queu
 # Each of these tests says how to play a failing seed again. On two cores without other work the random
 # ones take a quarter of an hour and the drills under forty minutes; on a busy machine, far longer.
 chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 times larger: an hour
-ifdef SIM
+ifeq ($(SIM),scheduler)
+# Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
+	$(BIN)/python -m tests.scheduler_sim $(ARGS)
+else ifdef SIM
 # The Raft layer on virtual time: new histories for MINUTES=10.
 	$(BIN)/python -m tests.sim.chaos
 	$(BIN)/python -m tests.sim.membership
@@ -113,9 +116,10 @@ else ifdef RAFT
 else
 	@mkdir -p build
 # The table comes at the end, whatever the random tests find.
-	@echo 'first random histories and requests: about 15 minutes; random workloads: about 10; then drills: about 40'
+	@echo 'first random histories and requests: about 20 minutes; random workloads: about 10; then drills: about 40'
 	@set -x; failed=; \
 	$(BIN)/python -m tests.sim.membership || failed=1; \
+	$(BIN)/python -m tests.scheduler_sim || failed=1; \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
 	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule/test_oracle.py \
