@@ -9,15 +9,30 @@ from tocsin.worker._connection import SILENCE_MAX
 
 
 def on_workers(fault):
-    """Makes a fault of one worker strike one or two of them."""
+    """Makes a fault of one worker strike a random one now, or the next one that is granted runs.
+
+    The moment after a grant is the protocol's most delicate, and too short to be hit by chance.
+    """
 
     @functools.wraps(fault)
-    def strike(sim):
-        for worker in sim.rng.sample(sim.workers, min(len(sim.workers), sim.rng.randint(1, 2))):
-            sim.note(f"  strikes {worker.id}")
+    def inject(sim):
+        def strike(worker):
+            sim.note(f"{fault.__name__} strikes {worker.id}")
             fault(sim, worker)
 
-    return strike
+        def on_grant(worker_id, count):
+            worker = next((each for each in sim.workers if each.id == worker_id), None)
+            if worker is None or count < least or not sim.faulty:
+                return False
+            strike(worker)
+            return True
+
+        if least := sim.rng.choice((0, 0, 1, 2, 2)):
+            sim.history.on_grant.append(on_grant)
+        elif sim.workers:
+            strike(sim.rng.choice(sim.workers))
+
+    return inject
 
 
 def _pipes(sim, worker):

@@ -1,5 +1,6 @@
 """What the log recorded and what handlers did. Checks are told of both as they happen."""
 
+from collections import Counter
 from typing import NamedTuple
 
 from tocsin_node.core.model import Run
@@ -31,6 +32,7 @@ class History:
         self.grants = {}  # by run name and token
         self.results = {}  # likewise
         self.starts = []
+        self.on_grant = []  # called with a worker id and a count of runs, until they return True
         self._index = 0
         self._sim = sim
 
@@ -40,10 +42,14 @@ class History:
             return
         self._index, self.state = changes.index, changes.state
         runs = list(filter(None, changes.left_runs))
+        granted = Counter()
         for run in runs:
             self._sim.note(f"entry {changes.index}: {run.name} {run.state} {run.reason}")
             if run.lease is not None and run.lease.token == changes.index:
                 self.grants[run.name, changes.index] = Grant(run, self.state.payload_of(run))
+                granted[run.lease.worker_id] += 1
+        for grant in granted.items():
+            self.on_grant = [callback for callback in self.on_grant if not callback(*grant)]
         for run in runs:
             self._sim.check("run_changed", run)
 
