@@ -112,6 +112,7 @@ async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, not
             slots=slots,
             reads_groups=True,
             reads_columns=True,
+            reads_confirmations=True,
         )
         work = _scripted.serve(
             lambda: pool.session(plan.leader), connecting, hello, plan.traits, note

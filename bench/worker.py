@@ -97,8 +97,11 @@ class Leader:
         self._outgoing.put_nowait(None)
 
     def _take_credit(self, credit: worker_pb2.Credit) -> None:
-        for seq in [seq for seq in self._unseen if seq <= credit.seen_assign_seq]:
+        seen = [seq for seq in self._unseen if seq <= credit.seen_assign_seq]
+        for seq in seen:
             del self._unseen[seq]
+        if seen:  # a frame's seq is also its token
+            self._send(confirmed=worker_pb2.Confirmed(fencing_tokens=seen))
         self._free = credit.slots - sum(self._unseen.values())
         self._room.set()
         self.ready.set()
