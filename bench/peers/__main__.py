@@ -11,7 +11,10 @@ three nodes, each syncing before it acknowledges.
 and failures. It has no namespaces, limits or stored results, and its named queues run serially, so
 those are left out. It polls every 100 ms and skips its retry backoff, to avoid idle time.
 
-    make bench-peers [SIZES='--graphile 100000 --celery 10000 --own 100000']
+Each round runs the mixed herd on one and three nodes, and on PostgreSQL with no and two standbys.
+bench/README.md explains the three comparisons.
+
+    make bench-peers [SIZES='--mixed 100000 --rounds 5 --own 0']
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ import argparse
 import functools
 import json
 import shutil
+import signal
+import statistics
 import subprocess
 import sys
 import time
@@ -32,18 +37,29 @@ from typing import Any
 from bench._cluster import report, summary, surroundings
 from bench._workload import FAILS_EVERY, Workload
 from bench.mixed import run_once
-from bench.peers._servers import MODULES, PYTHON, Missing, Processes, postgres, redis, scratch
+from bench.peers._servers import (
+    MODULES,
+    PYTHON,
+    Missing,
+    Processes,
+    postgres,
+    redis,
+    scratch,
+    until_durable,
+)
 
 HERE = Path(__file__).parent
 WORKERS = 2
 PATIENCE_S = 600.0
 GRAPHILE_PER_S, CELERY_PER_S = 8_000, 700  # what is surely taken in a second
-LEAD_S = 8.0
-# Only once all first attempts are made, because it scans the table.
-SKIP_BACKOFF = """
-UPDATE graphile_worker._private_jobs SET run_at = now() WHERE run_at > now() AND locked_at IS NULL
-AND NOT EXISTS (SELECT 1 FROM graphile_worker._private_jobs WHERE attempts = 0)
-"""
+LEAD_S = 6.0
+POLL_S, LAST_POLL_S = 0.1, 0.02  # the second as for Tocsin, once the end is near
+NODES = {"tocsin_1": 1, "tocsin_3": 3}
+STANDBYS = {"graphile_1": 0, "graphile_3": 2}
+ORDER = ("tocsin_1", "graphile_1", "tocsin_3", "graphile_3")
+ROWS = (("tocsin_3", "graphile_1"), ("tocsin_1", "graphile_1"), ("tocsin_3", "graphile_3"))
+JOBS_TABLE = "graphile_worker._private_jobs"
+SKIP_BACKOFF = f"UPDATE {JOBS_TABLE} SET run_at = now() WHERE run_at > now() AND locked_at IS NULL"  # noqa: S608
 
 Notes = list[tuple[int, float, float]]  # number, due and start in seconds
 
@@ -54,14 +70,14 @@ class Peer:
 
     Attributes:
         enqueue: takes so many jobs that are due at an instant, in seconds; returns seconds taken.
-        left: whether the store still holds any job.
+        until_empty: waits until the store holds no job.
         work: starts a worker, and returns what ends it and reads its notes.
         per_s: jobs that it surely takes in a second.
     """
 
     processes: Processes
     enqueue: Callable[[int, float], float]
-    left: Callable[[], bool]
+    until_empty: Callable[[], None]
     work: Callable[[int], Callable[[], Notes]]
     per_s: int
 
@@ -72,24 +88,67 @@ def main() -> None:
     parser.add_argument("--celery", type=int, default=10_000, help="jobs; 0: leave it out")
     parser.add_argument("--own", type=int, default=50_000, help="uniform jobs; 0: leave them out")
     parser.add_argument("--mixed", type=int, default=50_000, help="mixed jobs; 0: leave them out")
+    parser.add_argument("--rounds", type=int, default=3, help="of the mixed herd")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
+    if options.rounds < 1 or min(options.graphile, options.celery, options.own, options.mixed) < 0:
+        parser.error("--rounds must be at least 1, and job counts at least 0")
+    # As on Ctrl-C, stop the servers.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found: dict[str, Any] = {"bench": "peers", **surroundings()}
     if options.mixed:
-        found["mixed"] = mixed(options.mixed)
+        found |= mixed(options.mixed, options.rounds)
     if options.own:
         found |= uniform(options)
     report(found, as_json=options.json)
 
 
-def mixed(jobs: int) -> dict[str, Any]:
-    own = _own_figures(run_once(f"--jobs={jobs}"), with_lateness=True)
-    try:
-        peer = herd(functools.partial(graphile, mixed_jobs=jobs), jobs)
-    except Missing as error:
-        return {"jobs": jobs, "own": own, "graphile": {"missing": str(error)}}
-    ratio = round(own["jobs_per_s"] / peer["jobs_per_s"], 2)
-    return {"jobs": jobs, "own": own, "graphile": peer, "own_to_graphile": ratio}
+def mixed(jobs: int, rounds: int) -> dict[str, Any]:
+    """Runs the systems in turns. Every other round reverses their order, to cancel drift."""
+    results: dict[str, list[dict[str, Any]]] = {name: [] for name in ORDER}
+    store_s = dict.fromkeys(NODES, 0.0)
+    missing = {}
+    for number in range(rounds):
+        for name in reversed(ORDER) if number % 2 else ORDER:
+            if name in NODES:
+                own = run_once(f"--jobs={jobs}", f"--nodes={NODES[name]}", store_s=store_s[name])
+                store_s[name] = 1.25 * own["stored_s"]
+                result = _own_figures(own, with_lateness=True)
+            else:
+                try:
+                    result = herd(functools.partial(graphile, jobs, STANDBYS[name]), jobs)
+                except Missing as error:
+                    missing = {"missing": str(error)}
+                    continue
+            print(f"round {number + 1}, {name}: {json.dumps(result)}", file=sys.stderr, flush=True)
+            if result["lost"] or result["early"]:
+                raise RuntimeError(f"{name} lost jobs or started them early")
+            results[name].append(result)
+    return {"mixed_jobs": jobs, "rounds": rounds, **compare(results), **missing}
+
+
+def compare(results: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
+    """Each system's medians, and for each row the median and range of the ratios within rounds."""
+    found: dict[str, Any] = {
+        name: {
+            figure: round(statistics.median(result[figure] for result in rounds), 2)
+            for figure in ("jobs_per_s", "drained_s", "cpu_us_per_job")
+        }
+        for name, rounds in results.items()
+        if rounds
+    }
+    for own, peer in ROWS:
+        if pairs := list(zip(results[own], results[peer], strict=False)):
+            found[f"{own}/{peer}"] = {
+                figure: _spread([ours[figure] / theirs[figure] for ours, theirs in pairs])
+                for figure in ("jobs_per_s", "cpu_us_per_job")
+            }
+    return found
+
+
+def _spread(ratios: list[float]) -> dict[str, float]:
+    picks = {"median": statistics.median, "min": min, "max": max}
+    return {name: round(pick(ratios), 2) for name, pick in picks.items()}
 
 
 def uniform(options: argparse.Namespace) -> dict[str, Any]:
@@ -122,7 +181,8 @@ def drain(make: Callable[[], Any], jobs: int) -> dict[str, Any]:
         taken_s = peer.enqueue(jobs, time.time() - 1)
         before_s = peer.processes.cpu_s()
         ends = [peer.work(number) for number in range(WORKERS)]
-        ended_s = _until_empty(peer)
+        peer.until_empty()
+        ended_s = time.time()
         cpu_s = peer.processes.cpu_s() - before_s
         notes = [note for end in ends for note in end()]
         began_s = min(start_s for _, _, start_s in notes)
@@ -141,20 +201,20 @@ def herd(make: Callable[[], Any], jobs: int) -> dict[str, Any]:
             raise RuntimeError(f"taking {jobs} jobs took too long; they are due already")
         time.sleep(max(0.0, due_s - 0.5 - time.time()))
         before_s = peer.processes.cpu_s()
-        ended_s = _until_empty(peer)
+        peer.until_empty()
+        ended_s = time.time()
         cpu_s = peer.processes.cpu_s() - before_s
         notes = [note for end in ends for note in end()]
         late = summary((start_s - at_s) * 1_000 for _, at_s, start_s in notes)
         return {**_outcome(notes, jobs, ended_s - due_s, cpu_s), "start_lateness_ms": late}
 
 
-def _until_empty(peer: Peer) -> float:
+def _poll_while(left: Callable[[], bool], every_s: float = POLL_S) -> None:
     end = time.monotonic() + PATIENCE_S
-    while peer.left():
+    while left():
         if time.monotonic() > end:
             raise TimeoutError("the queue was not worked off")
-        time.sleep(0.1)
-    return time.time()
+        time.sleep(every_s)
 
 
 def _outcome(notes: Notes, jobs: int, took_s: float, cpu_s: float) -> dict[str, Any]:
@@ -168,14 +228,14 @@ def _outcome(notes: Notes, jobs: int, took_s: float, cpu_s: float) -> dict[str, 
 
 
 @contextmanager
-def graphile(mixed_jobs: int = 0) -> Iterator[Peer]:
+def graphile(mixed_jobs: int = 0, standbys: int = 0) -> Iterator[Peer]:
     import psycopg  # noqa: PLC0415 -- a tool of the tests, not of the project
 
     node = shutil.which("node")
     if node is None or not MODULES.exists():
         raise Missing("run make bench-peers, with Node installed")
     with scratch() as (folder, processes):
-        uri = postgres(folder, processes)
+        uri = postgres(folder, processes, standbys)
         program = MODULES.parent / "graphile.mjs"
         shutil.copy(HERE / "graphile.mjs", program)
         subprocess.run([node, program, "migrate", uri], check=True, capture_output=True)
@@ -184,6 +244,9 @@ def graphile(mixed_jobs: int = 0) -> Iterator[Peer]:
         def enqueue(count: int, due_s: float) -> float:
             words = [node, program, "enqueue", uri, str(count), str(int(due_s * 1_000)), *plan]
             done = subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True)
+            # Autovacuum would have done this for jobs that were stored long before their time.
+            watching.execute(f"VACUUM ANALYZE {JOBS_TABLE}")
+            until_durable(uri, standbys)
             return float(done.stdout)
 
         def work(number: int) -> Callable[[], Notes]:
@@ -202,14 +265,22 @@ def graphile(mixed_jobs: int = 0) -> Iterator[Peer]:
 
         with psycopg.connect(uri, autocommit=True) as watching:
 
-            def left() -> bool:
+            def any_job(condition: str) -> bool:
+                query = f"SELECT EXISTS (SELECT 1 FROM {JOBS_TABLE} WHERE {condition})"  # noqa: S608
+                return watching.execute(query).fetchone() == (True,)
+
+            def left_without_backoff() -> bool:
                 if mixed_jobs:
                     watching.execute(SKIP_BACKOFF)
-                query = "SELECT EXISTS (SELECT 1 FROM graphile_worker._private_jobs)"
-                row = watching.execute(query).fetchone()
-                return bool(row and row[0])
+                return any_job("true")
 
-            yield Peer(processes, enqueue, left, work, GRAPHILE_PER_S)
+            def until_empty() -> None:
+                # These queries cost the peer CPU, so they are rare until all jobs are fetched.
+                _poll_while(lambda: any_job("attempts = 0"))
+                _poll_while(left_without_backoff, LAST_POLL_S)
+
+            yield Peer(processes, enqueue, until_empty, work, GRAPHILE_PER_S)
+            until_durable(uri, standbys)  # no standby dropped out
 
 
 def _write_mixed(folder: Path, count: int) -> Path:
@@ -263,7 +334,7 @@ def celery() -> Iterator[Peer]:
         yield Peer(
             processes,
             lambda count, due_s: call("enqueue", count, due_s),
-            lambda: call("left") > 0,
+            lambda: _poll_while(lambda: call("left") > 0),
             work,
             CELERY_PER_S,
         )

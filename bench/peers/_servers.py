@@ -9,7 +9,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -100,43 +100,81 @@ def scratch() -> Iterator[tuple[Path, Processes]]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def postgres(folder: Path, processes: Processes) -> str:
-    """A server as it comes, with fsync; returns how to connect, as a URI."""
-    import psycopg  # noqa: PLC0415 -- not needed where there is no server
+def postgres(folder: Path, processes: Processes, standbys: int = 0) -> str:
+    """Starts a server with fsync, and returns its URI.
 
+    Args:
+        standbys: streaming replicas. A commit waits until any one of them has synced it.
+    """
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
     initdb = shutil.which("initdb") or next((str(one / "initdb") for one in found), None)
     if initdb is None:
         raise Missing("PostgreSQL is not installed")
-    user: dict[str, Any] = {}
+    programs = Path(initdb).resolve().parent
+    user: dict[str, Any] = {"cwd": "/"}
     if os.geteuid() == 0:  # it refuses to be run by root
-        user = {"user": "postgres", "group": "postgres", "extra_groups": []}
+        user |= {"user": "postgres", "group": "postgres", "extra_groups": []}
         shutil.chown(folder, "postgres", "postgres")
-    data = folder / "data"
-    subprocess.run(
-        [initdb, "-D", data, "-U", "peer", "-A", "trust"],
-        check=True,
-        capture_output=True,
-        cwd="/",
-        **user,
-    )
-    server = Path(initdb).with_name("postgres")
-    settings = ["listen_addresses=", "max_connections=100", "shared_buffers=512MB"]
-    flags = [word for setting in settings for word in ("-c", setting)]
-    log = folder / "server.log"
-    log.touch()
-    processes.start([server, "-D", data, "-k", folder, *flags], log, cwd="/", **user)
-    uri = f"postgresql:///postgres?host={folder}&user=peer"
+
+    def run(program: str, *arguments: str | Path) -> None:
+        subprocess.run([programs / program, *arguments], check=True, stdout=subprocess.PIPE, **user)
+
+    def start(name: str, *more: str) -> str:
+        # It listens on no TCP port. A base backup would copy a socket's lock file in `data`.
+        data, sockets = folder / name, folder / f"{name}-socket"
+        sockets.mkdir()
+        os.chown(sockets, folder.stat().st_uid, folder.stat().st_gid)
+        settings = ["listen_addresses=", "max_connections=100", "shared_buffers=512MB", *more]
+        flags = [word for setting in settings for word in ("-c", setting)]
+        command = [programs / "postgres", "-D", data, "-k", sockets, *flags]
+        processes.start(command, folder / f"{name}.log", **user)
+        return f"postgresql:///postgres?host={sockets}&user=peer"
+
+    run("initdb", "-D", folder / "primary", "-U", "peer", "-A", "trust")
+    names = [f"standby{number + 1}" for number in range(standbys)]
+    quorum = [f"synchronous_standby_names=ANY 1 ({', '.join(names)})"] if names else []
+    uri = start("primary", *quorum)
+    _until("PostgreSQL accepts connections", lambda: _accepts(uri))
+    for name in names:
+        run("pg_basebackup", "-d", uri, "-D", folder / name, "-R", "--checkpoint=fast")
+        start(name, f"cluster_name={name}")  # the name that it gives the primary
+    until_durable(uri, standbys)
+    return uri
+
+
+def until_durable(uri: str, standbys: int) -> None:
+    """Waits until commits are synced, and this many standbys are in the quorum and up to date."""
+    import psycopg  # noqa: PLC0415 -- not needed where there is no server
+
+    with psycopg.connect(uri, autocommit=True) as server:
+        for setting in ("fsync", "synchronous_commit"):
+            if server.execute("SELECT current_setting(%s)", [setting]).fetchone() != ("on",):
+                raise RuntimeError(f"PostgreSQL's {setting} is not on")
+        (position,) = server.execute("SELECT pg_current_wal_flush_lsn()").fetchone() or ()
+        query = "SELECT state, sync_state, replay_lsn >= %s::pg_lsn FROM pg_stat_replication"
+        expected = [("streaming", "quorum", True)] * standbys
+        _until(
+            f"{standbys} standbys take part in quorum commit",
+            lambda: server.execute(query, [position]).fetchall() == expected,
+        )
+
+
+def _accepts(uri: str) -> bool:
+    import psycopg  # noqa: PLC0415 -- not needed where there is no server
+
+    try:
+        psycopg.connect(uri).close()
+    except psycopg.OperationalError:
+        return False
+    return True
+
+
+def _until(what: str, condition: Callable[[], bool]) -> None:
     end = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            psycopg.connect(uri).close()
-        except psycopg.OperationalError:
-            if time.monotonic() > end:
-                raise
-            time.sleep(0.1)
-        else:
-            return uri
+    while not condition():
+        if time.monotonic() > end:
+            raise TimeoutError(f"not within {PATIENCE_S:g} s: {what}")
+        time.sleep(0.05)
 
 
 def redis(folder: Path, processes: Processes) -> str:
@@ -158,9 +196,5 @@ def redis(folder: Path, processes: Processes) -> str:
         [server, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable],
         folder / "redis.log",
     )
-    end = time.monotonic() + PATIENCE_S
-    while not socket.exists():
-        if time.monotonic() > end:
-            raise TimeoutError("redis-server did not start")
-        time.sleep(0.05)
+    _until("Redis listens", socket.exists)
     return f"redis+socket://{socket}"

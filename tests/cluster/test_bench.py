@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from bench import punctual
+from bench import _scripted, punctual
 from bench._cluster import Start
 from bench.mixed import FAULTS, run_once
+from bench.peers.__main__ import compare
+from tocsin.v1 import worker_pb2
 
 JOBS = 500
 ROOT = Path(__file__).resolve().parents[2]
@@ -61,3 +63,48 @@ def test_a_share_is_the_worst_first_start_over_the_duration():
     starts = [Start("a", 2, 100, 109), Start("a", 1, 100, 101), Start("b", 1, 100, 102)]
     expected = {"runs": 2, "p50_ms": 1_500, "max_ms": 2_000, "share": 0.2}
     assert punctual.lateness(starts, herd_s=10) == expected
+
+
+def test_peers_are_compared_within_each_round():
+    rates = {
+        "tocsin_1": (2, 8, 9),
+        "graphile_1": (1, 2, 9),
+        "tocsin_3": (1, 1, 9),
+        "graphile_3": (),
+    }
+    found = compare(
+        {
+            name: [{"jobs_per_s": rate, "drained_s": 1, "cpu_us_per_job": 1} for rate in rounds]
+            for name, rounds in rates.items()
+        }
+    )
+    assert found["tocsin_1"]["jobs_per_s"] == 8
+    assert found["tocsin_1/graphile_1"]["jobs_per_s"] == {"median": 2, "min": 1, "max": 4}
+    assert found["tocsin_3/graphile_1"]["jobs_per_s"] == {"median": 1, "min": 0.5, "max": 1}
+    assert "tocsin_3/graphile_3" not in found
+
+
+@pytest.mark.parametrize("confirmed_by", ["shortcut", "heartbeat"])
+async def test_a_scripted_session_reports_only_confirmed_leases(confirmed_by):
+    sent, started, frame = [], [], worker_pb2.SessionResponse
+    session = _scripted.Session(sent.append, 5, [], lambda run, *_: started.append(run))
+    group = {"common": {"lease": {"attempt": 1, "fencing_token": 7}}, "runs": ["a", "b"]}
+    session.receive(frame(assignments={"seq": 1, "groups": [group]}))
+    session.receive(frame(confirmed={"fencing_tokens": [6]}))
+    session.receive(frame(heartbeat_ack={"seq": 0}))
+    assert sent == [worker_pb2.SessionRequest(credit={"slots": 3, "seen_assign_seq": 1})]
+    assert not started
+
+    if confirmed_by == "shortcut":
+        session.receive(frame(confirmed={"fencing_tokens": [7]}))
+        assert started == ["a", "b"]
+    else:
+        session.heartbeat()
+        assert [item.lease.run for item in sent[-1].heartbeat.items] == ["a", "b"]
+        session.receive(frame(heartbeat_ack={"seq": 1, "lost": [{"run": "b", "fencing_token": 7}]}))
+        assert started == ["a"]
+        assert [(item.lease.run, item.released) for item in sent[-1].completions.items] == [
+            ("b", True)
+        ]
+    assert sent[-1].completions.successes.runs == started
+    assert sent[-1].completions.credit.slots == 5
