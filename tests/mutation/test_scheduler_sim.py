@@ -10,7 +10,6 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import checks
 from tests.scheduler_sim.simulation import Violation, play
-from tocsin.worker._lease import LeaseTable
 from tocsin.worker._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
@@ -38,6 +37,12 @@ _shared_deadline_moves = functools.partial(
     old="live.deadline_ms = until_ms",
     new="live.deadline_ms = grant.confirm_until_ms = until_ms",
 )
+_starts_unconfirmed = functools.partial(
+    Mutation,
+    function=Session._take_assignments,
+    old="self._wake_if_due()",
+    new="for each in self._unconfirmed: each[0].confirmed = True\n    self._start_confirmed()",
+)
 
 MUTATIONS = (
     _shared_deadline_moves("a dead worker's lease never ends", noticed_by=_by(checks.EveryRunEnds)),
@@ -45,13 +50,8 @@ MUTATIONS = (
         "an overlooked lease raises an alarm",
         noticed_by=_by(checks.NoAlarm, waits_for=[checks.EveryRunEnds]),
     ),
-    Mutation(
-        "a handler starts before its lease is confirmed",
-        Session._take_assignments,
-        "self._wake_if_due()",
-        "for each in self._unconfirmed: each[0].confirmed = True\n    self._start_confirmed()",
-        noticed_by=_by(checks.StartsWithinAttempts),
-    ),
+    _starts_unconfirmed("starts exceed max_attempts", noticed_by=_by(checks.StartsWithinAttempts)),
+    _starts_unconfirmed("a started run is released", noticed_by=_by(checks.LeaseCoversAttempt)),
     Mutation(
         "a run executes the definition from before an edit",
         Dispatcher._assign,
@@ -65,13 +65,6 @@ MUTATIONS = (
         "not session.serves(spec)",
         "False",
         noticed_by=_by(checks.ExecutedAsRecorded),
-    ),
-    Mutation(
-        "a handler outlasts its lease",
-        LeaseTable._renew,
-        "_deadline(sent, lease.duration)",
-        "_deadline(sent, 2 * lease.duration)",
-        noticed_by=_by(checks.LeaseCoversAttempt),
     ),
     Mutation(
         "a paused job raises a false alarm",
