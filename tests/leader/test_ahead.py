@@ -123,3 +123,19 @@ async def test_jobs_that_keep_their_runs_apart_go_one_after_the_other() -> None:
         await worker.succeed(item.lease)
         worker.credit(10)
         assert await worker.take_runs(1) == [second.name]
+
+
+@virtual
+async def test_a_start_deadline_or_a_key_with_room_does_not_cost_a_second_entry() -> None:
+    async with Node() as node:
+        worker = node.worker()
+        await worker.greet()
+        await node.create(start_deadline_ms=60_000)
+        for name in "abc":
+            await node.create(f"default/{name}", concurrency_key="db", max_concurrent_per_key=2)
+        names = [JOB, "default/a", "default/b", "default/c"]
+        runs = await execute(node, *(trigger(node, name) for name in names))
+        assert [is_granted_ahead(node.run(run.name)) for run in runs] == [True, True, True, False]
+        assert len(await worker.take_runs(3)) == 3
+        await asyncio.sleep(1)
+        assert worker.silent()

@@ -202,6 +202,23 @@ async def test_a_report_waits_for_the_next_fires_only_in_a_busy_second(busy) -> 
 
 
 @virtual
+async def test_gathered_runs_go_to_one_worker_at_a_time_and_the_workers_take_turns() -> None:
+    async with Node() as node:
+        for number in range(2 * GATHER_ABOVE):
+            await node.create(f"a/j{number}", jitter_ms=999, **at())
+        for name in ("w1", "w2"):
+            await node.worker(worker_id=name, slots=1_000).greet()
+        await asyncio.sleep(61.5)
+    workers: dict[int, set[str]] = {}
+    for stamp_ms, grant, _ in node.engine.applied(c.Grant):
+        workers.setdefault(stamp_ms, set()).add(grant.worker_id)
+    assert all(len(ids) == 1 for stamp_ms, ids in workers.items() if stamp_ms < DUE_MS + 1_000)
+    counts = Counter(grant.worker_id for _, grant, _ in node.engine.applied(c.Grant))
+    assert counts.total() == 2 * GATHER_ABOVE
+    assert abs(counts["w1"] - counts["w2"]) <= 40
+
+
+@virtual
 async def test_edits_shortly_before_the_due_time_are_followed() -> None:
     async with Node() as node:
         for name in ("kept", "moved", "earlier", "deleted"):

@@ -24,7 +24,8 @@ class Trait(enum.Flag):
     RELATIVE = enum.auto()
     # Moves or drops occurrences, so the job cannot share a plan with others of the same schedules.
     OWN_PLAN = enum.auto()
-    # Can hold back a due run, so the run is not granted in the entry that creates it.
+    # Can hold back a due run in a way that the dispatcher does not predict, so the run is not
+    # granted in the entry that creates it.
     GATE = enum.auto()
 
 
@@ -44,10 +45,10 @@ TRAITS = {
     "attempt_timeout_ms": Trait.EXECUTION,
     "priority": Trait.EXECUTION,
     "labels": Trait.EXECUTION,
-    "start_deadline_ms": Trait.EXECUTION | Trait.GATE,
+    "start_deadline_ms": Trait.EXECUTION,
     "max_runs": Trait.NONE,
     "max_concurrent_runs": Trait.EXECUTION | Trait.GATE,
-    "concurrency_key": Trait.EXECUTION | Trait.GATE,
+    "concurrency_key": Trait.EXECUTION,
     "max_concurrent_per_key": Trait.EXECUTION,
     "after": Trait.EXECUTION | Trait.LINK,
     "must_succeed_within_ms": Trait.EXECUTION,

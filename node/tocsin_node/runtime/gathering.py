@@ -1,4 +1,4 @@
-"""Lets workers' reports share the next log entry while fires are being gathered.
+"""Lets workers' reports and retries share the next log entry while fires are being gathered.
 
 Under steady load the leader commits an entry for each batch of fires anyway, and a small entry
 costs every node as much as several runs do.
@@ -25,9 +25,20 @@ class Gathering:
         self._waiting: list[asyncio.Future[None]] = []
         self._timer: asyncio.TimerHandle | None = None
 
+    def is_active(self) -> bool:
+        return self._now_ms() < self.until_ms
+
+    def last_tick_ms(self, time_ms: int) -> int:
+        """An instant rounded down to when fires were last proposed, if they are gathered then."""
+        return time_ms - time_ms % GATHER_MS if time_ms < self.until_ms else time_ms
+
+    def next_tick_ms(self, time_ms: int) -> int:
+        """The same, rounded up."""
+        return time_ms + -time_ms % GATHER_MS if time_ms < self.until_ms else time_ms
+
     async def wait(self) -> None:
         """Returns when something else is proposed, or at once if the cluster is quiet."""
-        if self._now_ms() >= self.until_ms:
+        if not self.is_active():
             return
         loop = asyncio.get_running_loop()
         if self._timer is None:

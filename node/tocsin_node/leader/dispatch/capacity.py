@@ -90,6 +90,12 @@ class Capacity:
         most = limits.most_held(state, state.runs[ticket.run], scope)
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED
 
+    def key_has_room(self, key: Scope) -> bool:
+        """Whether a concurrency key that a current definition names admits one more run."""
+        state = self._replica.state
+        most = min(state.key_limits.get(key, ()), default=0)
+        return state.held_in(key) + self._reserved.get(key, 0) < most
+
     def is_granting(self, job: str) -> bool:
         return job in self._granting
 

@@ -92,7 +92,9 @@ class Placement:
 
     def next_time_ms(self) -> int | None:
         """When a delayed run is due or a rate limit admits a run."""
-        times = self._delayed[0][0] if self._delayed else None, self.capacity.next_refill_ms()
+        next_tick_ms = self._replica.gathering.next_tick_ms
+        delayed_ms = next_tick_ms(self._delayed[0][0]) if self._delayed else None
+        times = delayed_ms, self.capacity.next_refill_ms()
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
     # -- following the state -----------------------------------------------------------------------
@@ -206,7 +208,8 @@ class Placement:
                 self.place((self._replica.state.runs[ticket.run],))
             yield
         now_ms = self._replica.clock.now_ms()
-        while self._delayed and self._delayed[0][0] <= now_ms:
+        due_ms = self._replica.gathering.last_tick_ms(now_ms)
+        while self._delayed and self._delayed[0][0] <= due_ms:
             _, ticket = heappop(self._delayed)
             if ticket.place is DELAYED:
                 self.place((self._replica.state.runs[ticket.run],))
@@ -367,7 +370,7 @@ class Placement:
             return []
         state, batches = self._replica.state, dict[Session, Batch]()
         self.ready.skips_left = SKIPS_MAX
-        time_slice = TimeSlice(self._replica.clock)
+        time_slice, gathers = TimeSlice(self._replica.clock), self._replica.gathering.is_active()
         for name, run, own_payload in expected:
             job = state.jobs.get(name)
             if job is None or run in state.runs or not self._can_start_at_once(job):
@@ -386,15 +389,23 @@ class Placement:
                 for scope in filter(self.capacity.has_limits, scopes):
                     self.capacity.reserve(scope, 1, batch.reserved)
                 batch.count(1, len(payload))
-                sessions.end_turn(session)
+                # Under load a turn fills half of the session's room, which saves frames.
+                if not gathers or len(batch.tickets) >= session.free():
+                    sessions.end_turn(session)
             if time_slice.expired():
                 break
+        for session in batches if gathers else ():
+            sessions.end_turn(session)
         return list(batches.values())
 
     def _can_start_at_once(self, job: Job) -> bool:
         spec = job.template
         if has_gates(spec) or self._replica.state.access.withholds(spec.queue, job.name):
             return False
+        if spec.concurrency_key:
+            key = key_scope(namespace_of(job.name), spec)
+            if key in self._blocked or not self.capacity.key_has_room(key):
+                return False
         return not self.capacity.is_granting(job.name) and self._replica.state.is_idle(job)
 
     def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
