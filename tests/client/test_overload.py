@@ -14,8 +14,13 @@ from tocsin._transport import call_queue, link, retry, search
 from tocsin.client import _waiting
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 
-SLOTS = call_queue.IN_FLIGHT_MAX
+SLOTS = call_queue.WINDOW_MAX
 RUN = "default/report/manual-1"
+
+
+@pytest.fixture(autouse=True)
+def quick_window(monkeypatch):
+    monkeypatch.setattr(call_queue, "STALL_S", 0.01)
 
 
 def sent(node, kind):
@@ -67,8 +72,8 @@ async def test_queued_calls_report_the_outage_that_holds_up_the_others(kit):
     node = await kit.node()
     node.answer = lambda _, context: kit.refuse(context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
     async with tocsin.AsyncClient([node.address], timeout=60) as client:
-        ahead = [asyncio.create_task(client.get_job("ahead")) for _ in range(SLOTS)]
-        await until(lambda: len(sent(node, job_pb2.GetJobRequest)) > SLOTS)
+        ahead = [asyncio.create_task(client.get_job(f"j{n}")) for n in range(SLOTS)]
+        await until(lambda: len({call.name for call in sent(node, job_pb2.GetJobRequest)}) == SLOTS)
         client.timeout = 0.05
         with pytest.raises(tocsin.NoLeader):
             await client.get_job("queued")
@@ -77,16 +82,32 @@ async def test_queued_calls_report_the_outage_that_holds_up_the_others(kit):
         await asyncio.gather(*ahead, return_exceptions=True)
 
 
-async def test_a_slot_goes_to_a_call_that_can_still_finish():
-    queue = call_queue.CallQueue(1)
+async def test_a_place_goes_to_a_call_that_can_still_finish():
+    queue = call_queue.CallQueue()
     for _ in range(100):
-        assert await queue.enter(time.monotonic() + 60, 600)
-        queue.leave(held_s=20)
-    assert await queue.enter(time.monotonic() + 60, 600)
+        queue.note_success("GetJob", 20)
+    for _ in range(call_queue.WINDOW_MIN):
+        assert await queue.enter(time.monotonic() + 600, 600)
     waits = asyncio.gather(*(queue.enter(time.monotonic() + left, 600) for left in (15, 500)))
     await asyncio.sleep(0)
-    queue.leave(held_s=20)
+    queue.leave()
     assert await waits == [False, True]
+
+
+@pytest.mark.parametrize(("round_trip_ms", "window"), [(3, 7), (30, 34), (200, 64)])
+async def test_the_window_covers_the_round_trip_and_little_more(round_trip_ms, window):
+    """The node handles one call a millisecond."""
+    queue = call_queue.CallQueue()
+    calls = [asyncio.create_task(queue.enter(time.monotonic() + 600, 600)) for _ in range(2000)]
+    await asyncio.sleep(0)
+    queue.note_success("GetJob", round_trip_ms / 1000)
+    for _ in range(1500):
+        queue.note_success("GetJob", max(round_trip_ms, queue.window) / 1000)
+        queue.leave()
+    assert round(queue.window) == window
+    for call in calls:
+        call.cancel()
+    await asyncio.gather(*calls, return_exceptions=True)
 
 
 @pytest.fixture

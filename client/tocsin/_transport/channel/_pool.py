@@ -156,6 +156,8 @@ class Pool:
                 if queue is not None:
                     queue.failure = retry.failures[-1] if again else None
                 if not isinstance(result, Failure):
+                    if queue is not None and entered is not None and not retry.failures:
+                        queue.note_success(_method_name(request), time.monotonic() - entered)
                     return result
                 if again is None:
                     error = self._final(result, request, node, min(within, _retry.TRY_TIMEOUT))
@@ -169,7 +171,7 @@ class Pool:
                 await asyncio.sleep(again.pause)
         finally:
             if queue is not None and entered is not None:
-                queue.leave(time.monotonic() - entered)
+                queue.leave()
         what = _method_name(request)
         if queue is not None and not retry.failures:
             raise queue.expired(what, within)
@@ -375,7 +377,7 @@ class Pool:
             if self._dial_address is None:
                 Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._links, self._retired = owner, {}, []
-            self._queue = call_queue.CallQueue(call_queue.IN_FLIGHT_MAX) if self._queued else None
+            self._queue = call_queue.CallQueue() if self._queued else None
             self._discovery = None
 
     async def _discover(self) -> None:
