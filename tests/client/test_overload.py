@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import Counter
+from dataclasses import replace
 
 import grpc
 import pytest
@@ -11,6 +12,7 @@ import tocsin
 from tests.support.api import until
 from tocsin import _convert
 from tocsin._transport import call_queue, link, retry, search
+from tocsin._transport.channel import _pool
 from tocsin.client import _waiting
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 
@@ -151,8 +153,8 @@ async def test_a_slow_trigger_stream_of_a_live_leader_is_kept(kit, impatient):
         assert [run.name for run in await calls] == ["by-call", "by-stream"]
 
 
-def run_at(revision, state):
-    return run_pb2.Run(name=RUN, revision=revision, state=state)
+def run_at(revision, state, name=RUN):
+    return run_pb2.Run(name=name, revision=revision, state=state)
 
 
 PENDING = _convert.from_run(run_at(1, "RUN_STATE_PENDING"))
@@ -178,6 +180,27 @@ async def test_a_wait_polls_when_it_has_no_working_watch(kit, monkeypatch, watch
     async with tocsin.AsyncClient([node.address], timeout=60) as client:
         (run,) = await client.wait_for_runs([PENDING], timeout=10)
     assert run.state is tocsin.RunState.SUCCEEDED
+
+
+async def test_a_wait_for_many_jobs_opens_few_watches_at_a_time(kit):
+    node = await kit.node()
+
+    async def refused(request, context):
+        await kit.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", retry_after=1)
+        yield
+
+    async def answer(request, context):
+        if len(sent(node, run_pb2.GetRunRequest)) <= len(runs):
+            return run_pb2.GetRunResponse(run=run_at(1, "RUN_STATE_PENDING", request.name))
+        watched.append(len({call.parent for call in sent(node, run_pb2.WatchRunsRequest)}))
+        return run_pb2.GetRunResponse(run=run_at(2, "RUN_STATE_SUCCEEDED", request.name))
+
+    node.watch, node.answer, watched = refused, answer, []
+    runs = [replace(PENDING, name=f"default/j{number}/manual-1") for number in range(50)]
+    async with tocsin.AsyncClient([node.address], timeout=60) as client:
+        ended = await client.wait_for_runs(runs, timeout=30)
+    assert {run.state for run in ended} == {tocsin.RunState.SUCCEEDED}
+    assert watched[0] == _pool.OPENINGS_MAX
 
 
 async def test_a_wait_with_a_working_watch_does_not_poll(kit, monkeypatch):

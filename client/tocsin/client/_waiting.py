@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncGenerator, Iterable
 from typing import Protocol
 
+from tocsin._transport.channel import Pool
 from tocsin.errors import (
     DeadlineExceeded,
     NotFound,
@@ -36,6 +37,8 @@ _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
 
 class Source(Protocol):
     """What is asked of a client; reads, all of them."""
+
+    _pool: Pool
 
     async def get_run(self, name: str, *, stale_ok: bool = False) -> Run: ...
 
@@ -121,10 +124,10 @@ class _JobWait:
                 async with contextlib.aclosing(
                     self._source._watch(self._job, "", revision)
                 ) as frames:
-                    async for frame in frames:
-                        self._receive(frame)
-                        if not self._waited:
-                            return
+                    async with self._source._pool.openings():
+                        self._receive(await anext(frames))
+                    while self._waited:
+                        self._receive(await anext(frames))
             except RevisionCompacted:
                 for name in sorted(self._waited):
                     if name in self._waited:

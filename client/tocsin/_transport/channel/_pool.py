@@ -56,6 +56,7 @@ STREAM_SILENCE_MAX = 12.0  # seconds; a watch sends something at least every 5
 WATCH_HEARTBEAT = 2.0  # seconds between the messages of an idle watch
 HINT_CONNECT_WITHIN = 0.25  # seconds to wait for a connection to a newly named leader
 
+OPENINGS_MAX = 16
 SENT_MAX = 10_000  # changes whose first time is remembered
 _REQUEST_TIME = "tocsin-request-time"
 _CLUSTER_ID = "tocsin-cluster-id"
@@ -86,6 +87,7 @@ class Pool:
     ) -> None:
         self.nodes = dict(nodes)
         self._queued = queued
+        self._openings = asyncio.Semaphore(OPENINGS_MAX)
         self._queue: call_queue.CallQueue | None = None
         self._cluster_id = nodes.cluster_id if isinstance(nodes, Nodes) else None
         self.credentials = nodes.credentials if isinstance(nodes, Nodes) else None
@@ -243,6 +245,11 @@ class Pool:
             avoid = self.take_hint(failure, again)
             await asyncio.sleep(again.pause)
 
+    def openings(self) -> asyncio.Semaphore:
+        """To hold while opening one of many streams, which may be refused and retried for long."""
+        self._check_owner()
+        return self._openings
+
     async def download(
         self,
         method: Callable[[Stubs], UnaryStreamMultiCallable[_Req, _Resp]],
@@ -378,6 +385,7 @@ class Pool:
                 Forks.check()  # before old channels are let go of, where grpc would hang
             self._owner, self._links, self._retired = owner, {}, []
             self._queue = call_queue.CallQueue() if self._queued else None
+            self._openings = asyncio.Semaphore(OPENINGS_MAX)
             self._discovery = None
 
     async def _discover(self) -> None:
