@@ -24,6 +24,7 @@ from tocsin_node.core.command import SCHEMA, Command, schema_needed
 from tocsin_node.core.model import Run, RunProgress, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import fanout
+from tocsin_node.core.shares import LocalLimit, Resource
 from tocsin_node.core.snapshot import FORM, Captured, restore_chunks
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.engine import Engine
@@ -147,6 +148,7 @@ class Replica:
         self.config = config
         self.clock = clock
         self.alarms = Alarms()
+        self.local_limits: dict[Resource, LocalLimit] = {}  # those that this process counts
         self.gathering = Gathering(clock.now_ms)
         self.state = State(gc_tuning.leave_out)
         self._engine: Engine | None = None

@@ -179,6 +179,9 @@ class Server:
         """Adds this node's services to a server that uses `interceptor`."""
         self._services = Services(self.group)
         self._services.cluster.certificates = self.certificates
+        if self.metrics is not None:
+            namespaces = self.config.metrics.namespaces
+            self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
         register_services(self._services, server)
         self.health.register(server)
 

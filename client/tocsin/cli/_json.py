@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from tocsin import access, calendar, types
+from tocsin import access, calendar, types, usage
 from tocsin.schedule import At, Cron, Every
 from tocsin.v1 import (
     access_pb2,
@@ -24,6 +24,7 @@ from tocsin.v1 import (
     job_pb2,
     queue_pb2,
     run_pb2,
+    usage_pb2,
     worker_pb2,
 )
 
@@ -71,6 +72,10 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.RetryPolicy: job_pb2.RetryPolicy,
     types.Run: run_pb2.Run,
     types.WorkerInfo: worker_pb2.Worker,
+    usage.Lateness: usage_pb2.Lateness,
+    usage.NamespaceUsage: usage_pb2.NamespaceUsage,
+    usage.QueueDemand: usage_pb2.QueueDemand,
+    usage.ResourceUsage: usage_pb2.ResourceUsage,
 }
 
 # The field of the oneof that each kind of schedule fills, and where its value is.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from tocsin._specs.times import shown_duration
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, filter_option, global_options, pass_settings, stale_option
@@ -55,6 +55,7 @@ def queue() -> None:
     \b
     Examples:
       tocsin queue list
+      tocsin queue demand
       tocsin queue set billing --max-concurrent 20 --rate 100/1m --burst 10
       tocsin queue pause billing --note 'database maintenance, ask ops'
     """
@@ -71,6 +72,7 @@ def namespace() -> None:
     \b
     Examples:
       tocsin namespace list
+      tocsin namespace usage
       tocsin namespace set team-a --max-concurrent 50
       tocsin namespace pause team-a --note 'migration'
     """
@@ -315,3 +317,5 @@ def _shown_rate(rate: RateLimit | None) -> str:
 
 _add_commands(queue, QueueKind.QUEUE)
 _add_commands(namespace, QueueKind.NAMESPACE)
+queue.add_command(_usage.demand)
+namespace.add_command(_usage.usage)

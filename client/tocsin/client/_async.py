@@ -21,6 +21,7 @@ from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
+from tocsin.client._usage import UsageCalls
 from tocsin.client._workers import WorkerCalls
 
 TIMEOUT = 10.0  # seconds for a call with all its tries
@@ -34,6 +35,7 @@ class AsyncClient(
     LogCalls,
     CalendarCalls,
     QueueCalls,
+    UsageCalls,
     FenceCalls,
     WorkerCalls,
     ClusterCalls,

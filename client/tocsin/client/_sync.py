@@ -199,6 +199,12 @@ class Client:
     resume_queue = _blocking(AsyncClient.resume_queue)
     delete_queue = _blocking(AsyncClient.delete_queue)
 
+    # Usage
+    list_usage = _blocking(AsyncClient.list_usage)
+    get_usage = _blocking(AsyncClient.get_usage)
+    list_demand = _blocking(AsyncClient.list_demand)
+    get_demand = _blocking(AsyncClient.get_demand)
+
     # Fences
     advance_fence = _blocking(AsyncClient.advance_fence)
     get_fence = _blocking(AsyncClient.get_fence)

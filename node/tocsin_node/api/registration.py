@@ -17,6 +17,7 @@ from tocsin.v1 import (
     overview_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
+    usage_pb2_grpc,
     worker_pb2_grpc,
 )
 from tocsin_node.service.services import Services
@@ -35,6 +36,7 @@ def register_services(services: Services, server: grpc.aio.Server) -> None:
         (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
         (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
         (overview_pb2_grpc.add_OverviewServiceServicer_to_server, services.overview),
+        (usage_pb2_grpc.add_UsageServiceServicer_to_server, services.usage),
     )
     for add, service in registrations:
         add(service, server)

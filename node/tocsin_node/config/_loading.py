@@ -19,6 +19,7 @@ from tocsin_node.config._sections import (
     LeasesConfig,
     LimitsConfig,
     LogConfig,
+    MetricsConfig,
     RaftConfig,
     RetryConfig,
     SchedulerConfig,
@@ -104,6 +105,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     retry = _section(tree, "retry", RetryConfig, faults)
     limits = _section(tree, "limits", LimitsConfig, faults)
     log = _section(tree, "log", LogConfig, faults)
+    metrics = _section(tree, "metrics", MetricsConfig, faults)
     auth = _auth(tree["auth"], faults) if "auth" in tree else None
     if auth is not None and raft.certs is None and not faults:
         # Otherwise each host would create its own CA, and no two nodes would trust each other.
@@ -137,6 +139,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         log=log,
         auth=auth,
         web=web,
+        metrics=metrics,
     )
 
 

@@ -14,6 +14,7 @@ from tocsin_node.config._sections import (
     LeasesConfig,
     LimitsConfig,
     LogConfig,
+    MetricsConfig,
     NodeConfig,
     RaftConfig,
     RetryConfig,
@@ -45,6 +46,7 @@ class Config:
     log: LogConfig
     auth: AuthConfig | None = None
     web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
+    metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
 
     @property
     def node_ids(self) -> tuple[str, ...]:

@@ -362,6 +362,16 @@ class LogConfig(Section):
     format: Literal["text", "json"] = Field(default="text", description="Format of log lines.")
 
 
+class MetricsConfig(Section):
+    """The Prometheus metrics of the nodes that have an `http` address."""
+
+    namespaces: Annotated[bool, BeforeValidator(read_boolean)] = Field(
+        default=False,
+        description="Export the usage, quotas and lateness of each namespace. This adds about ten "
+        "series per namespace, for at most 10,000 namespaces.",
+    )
+
+
 class WebConfig(Section):
     """The dashboard and HTTP API of the nodes that have a `web` address."""
 
@@ -387,5 +397,6 @@ SECTIONS: Mapping[str, type[Section]] = {
     "retry": RetryConfig,
     "limits": LimitsConfig,
     "log": LogConfig,
+    "metrics": MetricsConfig,
     "web": WebConfig,
 }

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
@@ -28,6 +28,7 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
+from tocsin_node.monitoring.leader_series import LeaderSeries
 from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
 from tocsin_node.monitoring.probes import Probes
 from tocsin_node.replica import Changes, Replica
@@ -70,6 +71,7 @@ class Metrics:
         self._load = load
         self._server: MetricsServer | None = None
         self._tasks: list[asyncio.Task[None]] = []
+        self._leader_series: list[LeaderSeries] = []
         self._queues: set[str] = set()  # that are counted by name
         self.registry = registry = CollectorRegistry()
         self._runs = Counter(
@@ -174,6 +176,14 @@ class Metrics:
             "Time since the oldest ready, unassigned run was due (leader only).",
         )
 
+    def export_while_leading(
+        self, compute: Callable[[], Awaitable[list[Metric]]], *, every_s: float
+    ) -> None:
+        """Adds series that take some work to compute. Call it before `start`."""
+        series = LeaderSeries(self._replica, compute, every_s=every_s)
+        self._leader_series.append(series)
+        self.registry.register(series)
+
     def start(self, protection: Protection | None = None) -> None:
         """Begins to count and to serve.
 
@@ -184,7 +194,8 @@ class Metrics:
         paths = {"/livez": probes.liveness, "/readyz": probes.readiness}
         self._server = MetricsServer(self._address, self.registry, protection, paths)
         self.watch()
-        self._tasks = [asyncio.create_task(each) for each in (self._refresh_often(), probes.run())]
+        loops = self._refresh_often(), probes.run(), *(each.run() for each in self._leader_series)
+        self._tasks = [asyncio.create_task(each) for each in loops]
 
     def watch(self) -> None:
         """Begins to count."""

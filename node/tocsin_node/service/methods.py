@@ -117,6 +117,13 @@ _ROWS = (
     Method("QueueService/PauseQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
     Method("QueueService/ResumeQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
     Method("QueueService/DeleteQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("UsageService/ListDemand", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
+    Method(
+        "UsageService/ListUsage",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.per_item(Role.VIEWER, Role.MONITOR),
+    ),
     Method("CalendarService/CreateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
     Method("CalendarService/UpdateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
     Method(

@@ -25,7 +25,7 @@ class NodeLimit:
 
     def __init__(self, replica: Replica, resource: shares.Resource, limit: int) -> None:
         self._replica = replica
-        self._limit = shares.LocalLimit(resource, limit)
+        self._limit = replica.local_limits[resource] = shares.LocalLimit(resource, limit)
         replica.alarms.add(resource.name, self._alarms)
 
     @contextlib.contextmanager

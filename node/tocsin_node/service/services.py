@@ -14,6 +14,8 @@ from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.queues import QueueService
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs import RunService
+from tocsin_node.service.usage.metrics import UsageMetrics
+from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService
 
 
@@ -37,6 +39,8 @@ class Services:
         self.overview = OverviewService(replica, slices, self.jobs.names)
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
+        self.usage = UsageService(replica, slices)
+        self.usage_metrics = UsageMetrics(self.usage, slices)
         self.access = AccessService(replica, slices)
         self.logs = LogService(replica)
         self.fences = FenceService(replica)
@@ -54,4 +58,5 @@ class Services:
         """Ends trigger streams and watches, which would otherwise delay shutdown."""
         self.jobs.close()
         self.overview.close()
+        self.usage.close()
         await self.runs.close()

@@ -27,7 +27,8 @@ ALLOWED = {
         ("worker:red",): "Session AdvanceFence",
         ROLES[:4]: "GetFence",
         ROLES[1:4]: "LocateLog",
-        ROLES[:5]: "ListWorkers ListQueues GetQueue",
+        ROLES[:5]: "ListWorkers ListQueues GetQueue ListDemand",
+        (*ROLES[:3], "monitor"): "ListUsage",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
@@ -95,8 +96,9 @@ async def test_no_method_accepts_a_name_in_another_namespace(teams):
     for method, rpc in RPCS.items():
         for namespace, prefix in (("blue", "blue/"), ("default", "")):
             job, run = f"{prefix}red", f"{prefix}red/manual-1"
+            is_queue = "Queue" in method or method == "ListDemand"
             values = {
-                "name": run if "Run" in method else namespace if "Queue" in method else job,
+                "name": run if "Run" in method else namespace if is_queue else job,
                 "names": ["red/a/manual-1", run],
                 "parent": namespace,
                 "job": {"name": job},

@@ -18,6 +18,7 @@ from tocsin.v1 import (
     job_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
+    usage_pb2_grpc,
     worker_pb2_grpc,
 )
 
@@ -63,6 +64,7 @@ class Stubs:
         )
         self.fences: fence_pb2_grpc.FenceServiceAsyncStub = fence_pb2_grpc.FenceServiceStub(channel)
         self.queues: queue_pb2_grpc.QueueServiceAsyncStub = queue_pb2_grpc.QueueServiceStub(channel)
+        self.usage: usage_pb2_grpc.UsageServiceAsyncStub = usage_pb2_grpc.UsageServiceStub(channel)
         self.cluster: cluster_pb2_grpc.ClusterServiceAsyncStub = (
             cluster_pb2_grpc.ClusterServiceStub(channel)
         )

@@ -1,135 +1,48 @@
-"""Counts the occurrences due in each minute of the next day.
-
-Jobs that fire at the same times form a group, whose schedule is evaluated once and then shifted
-by each job's jitter.
-"""
+"""The occurrences due in each minute of the next day, by queue."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass, field
 from heapq import nlargest
 
 from tocsin.v1.overview_pb2 import GetForecastResponse
-from tocsin_node.core.model import DAY_MS, SECOND_MS, CalendarSpec, Job, OnExcluded
+from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.exclusions import MOVED_MAX
-from tocsin_node.schedule import BadSchedule, Timetable, exclusion_of, jitter_ms
+from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.service._convert import put_time
 
-MINUTE_MS = 60_000
 MINUTES = DAY_MS // MINUTE_MS
 QUEUES_SHOWN = 50
 PEAKS_SHOWN = 5
-GROUPS_MAX = 20_000  # held in memory at once
 
 
-@dataclass(slots=True)
-class _Group:
-    job: Job
-    calendars: tuple[CalendarSpec, ...]
-    members: Counter[tuple[str, int]] = field(default_factory=Counter)  # by queue and jitter_s
-
-
-class Forecast:
+class Forecast(OccurrenceCounter):
     def __init__(self, state: State, now_ms: int) -> None:
-        self._state, self._now_ms = state, now_ms
-        self._start_ms = now_ms - now_ms % MINUTE_MS
+        super().__init__(state, now_ms, MINUTES)
+        self._now_ms = now_ms
         self._counts = [0] * MINUTES
         self._queues: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._queue_totals = Counter[str]()
         self._largest = [(0, "")] * MINUTES  # each minute's largest contribution, and its job
 
-    def scan(self, jobs: Iterable[Job]) -> Iterator[None]:
-        """Yields after each small step; the state may change meanwhile."""
-        groups: dict[Hashable, _Group] = {}
-        for job in jobs:
-            spec = job.template
-            if not job.paused and not job.used_up and job.next_time_ms is not None:
-                key = _group_key(job)
-                if (group := groups.get(key)) is None:
-                    group = groups[key] = _Group(job, self._state.calendars_of(spec))
-                group.members[spec.queue, jitter_ms(job.name, spec.jitter_ms) // SECOND_MS] += 1
-            yield
-            if len(groups) >= GROUPS_MAX:
-                yield from self._drain(groups)
-        yield from self._drain(groups)
+    def _label(self, job: Job) -> str:
+        return job.template.queue
+
+    def _count(self, label: str, minute: int, count: int, example: Job) -> None:
+        self._counts[minute] += count
+        self._queues[label][minute] += count
+        self._queue_totals[label] += count
+        self._largest[minute] = max(self._largest[minute], (count, example.name))
 
     def response(self) -> GetForecastResponse:
         response = GetForecastResponse(counts=self._counts)
         put_time(response.scan_time, self._now_ms)
-        put_time(response.start_time, self._start_ms)
+        put_time(response.start_time, self.start_ms)
         for queue, _ in self._queue_totals.most_common(QUEUES_SHOWN):
             counts = self._queues[queue]
             response.queues.add(queue=queue, counts=[counts.get(at, 0) for at in range(MINUTES)])
         for minute in nlargest(PEAKS_SHOWN, range(MINUTES), key=self._counts.__getitem__):
             if self._counts[minute]:
                 peak = response.peaks.add(count=self._counts[minute], job=self._largest[minute][1])
-                put_time(peak.time, self._start_ms + minute * MINUTE_MS)
+                put_time(peak.time, self.start_ms + minute * MINUTE_MS)
         return response
-
-    def _drain(self, groups: dict[Hashable, _Group]) -> Iterator[None]:
-        while groups:
-            yield
-            try:
-                yield from self._add(groups.popitem()[1])
-            except BadSchedule:
-                continue  # A job that cannot be planned does not fire, and has an alert.
-
-    def _add(self, group: _Group) -> Iterator[None]:
-        minutes_by_second: defaultdict[int, list[int]] = defaultdict(list)
-        for due_s in _due_times_s(group, self._start_ms):
-            if due_s is not None:
-                minute, second = divmod(due_s - self._start_ms // SECOND_MS, 60)
-                minutes_by_second[second].append(minute)
-            yield
-        for second, minutes in minutes_by_second.items():
-            shifts = Counter[tuple[str, int]]()
-            for (queue, jitter_s), count in group.members.items():
-                shifts[queue, (second + jitter_s) // 60] += count
-                yield
-            for (queue, shift), count in shifts.items():
-                for minute in minutes:
-                    if 0 <= (at := minute + shift) < MINUTES:
-                        self._counts[at] += count
-                        self._queues[queue][at] += count
-                        self._queue_totals[queue] += count
-                        self._largest[at] = max(self._largest[at], (count, group.job.name))
-                    yield
-
-
-def _group_key(job: Job) -> Hashable:
-    spec = job.template
-    return (
-        spec.schedules,
-        job.next_time_ms,  # which also fixes the phase of a single interval
-        len(spec.schedules) > 1 and job.anchor_time_ms // SECOND_MS,
-        spec.exclusions and (spec.exclusions, spec.calendars, spec.on_excluded, spec.catchup_limit),
-        spec.max_runs and spec.max_runs - job.run_count,
-        spec.jitter_ms,
-    )
-
-
-def _due_times_s(group: _Group, start_ms: int) -> Iterator[int | None]:
-    """Due times before jitter. None marks work that found none, so that the caller can pause."""
-    job, spec = group.job, group.job.template
-    table = Timetable.build(spec.schedules, anchor_time_ms=job.anchor_time_ms)
-    exclusion = exclusion_of(group.calendars) if group.calendars else None
-    moved_max = min(spec.catchup_limit, MOVED_MAX) if spec.on_excluded is OnExcluded.NEXT else 0
-    earliest_ms = start_ms - spec.jitter_ms
-    time_ms, run_count, moved = job.next_time_ms, job.run_count, Counter[int]()
-    while time_ms is not None and time_ms < start_ms + DAY_MS:
-        time_s = time_ms // SECOND_MS
-        due_s = time_s if exclusion is None else exclusion.next_allowed(time_s)
-        if due_s is None or 0 < spec.max_runs <= run_count:
-            return
-        if due_s != time_s:
-            moved[due_s] += 1
-        if due_s * SECOND_MS < earliest_ms or (due_s != time_s and moved[due_s] > moved_max):
-            time_ms = max(earliest_ms, due_s * SECOND_MS) - 1
-            yield None
-        else:
-            run_count += 1
-            yield due_s
-        time_ms = table.next_after(time_ms)

@@ -1,0 +1,191 @@
+"""Counts the runs that workers could execute, now and in the next minutes.
+
+The dispatcher's ready order cannot give these counts. It treats all runs of a job or concurrency
+key as ready until one is granted, which would start a fleet for runs that execute one at a time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+
+from tocsin.v1.usage_pb2 import QueueDemand
+from tocsin_node.core.model import Cause, Job, Overlap, Run, Scope, ScopeKind, namespace_of
+from tocsin_node.core.rules import lease, limits
+from tocsin_node.core.store.counters import key_scope
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.capacity import Capacity
+from tocsin_node.leader.dispatch.ready import UNLIMITED
+from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
+from tocsin_node.replica import Replica
+
+LOOKAHEAD_MAX_MS = 15 * MINUTE_MS
+BACKLOG_REST_MAX_MS = MINUTE_MS
+UPCOMING_REST_MAX_MS = 5 * MINUTE_MS
+# Scans look further ahead than callers do, because their results are used for some time.
+SCANNED_MINUTES = (LOOKAHEAD_MAX_MS + 2 * UPCOMING_REST_MAX_MS) // MINUTE_MS + 2
+RUNS_PER_STEP = 16
+SHARDS = 64  # of the set of jobs seen, so that growing it is never a long step
+
+_BACKFILL = Cause.BACKFILL
+
+# Runs by queue, namespace and minute since the epoch.
+_ByMinute = defaultdict[str, defaultdict[str, Counter[int]]]
+
+
+def _by_minute() -> _ByMinute:
+    return defaultdict(lambda: defaultdict(Counter))
+
+
+class Backlog:
+    """A scan of the unfinished runs.
+
+    Attributes:
+        ready: by queue and namespace, before the limits and pauses of those two.
+        oldest_due_ms: by namespace, of the runs that are due and have never started.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.time_ms = replica.clock.now_ms()
+        self.running: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.ready: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        self.delayed = _by_minute()
+        self.oldest_due_ms: dict[str, int] = {}
+        self._size = self._unfinished()
+
+    def _unfinished(self) -> int:
+        return len(self._replica.state.waiting) + len(self._replica.state.leases)
+
+    def cost_us(self) -> int:
+        return min(self._size, self._unfinished())  # so the end of a backlog is noticed quickly
+
+    def steps(self) -> Iterator[None]:
+        state, taken = self._replica.state, Counter[Scope]()
+        # Runs that are granted during the scan are still counted once.
+        names = state.unfinished()
+        while names:
+            for run in filter(None, map(state.runs.get, names[-RUNS_PER_STEP:])):
+                if (own := state.waiting.get(run.name)) is not None:
+                    self._add_waiting(state, own, run, taken)
+                elif run.stage.lease is not None:
+                    self.running[run.template.queue][namespace_of(run.job)] += 1
+            del names[-RUNS_PER_STEP:]
+            yield
+
+    def _add_waiting(self, state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> None:
+        spec, stage, namespace = run.template, run.stage, own.namespace.scope[1]
+        now_ms = state.time_ms if state.time_ms > self.time_ms else self.time_ms
+        if stage.ready_time_ms > now_ms:
+            if stage.ready_time_ms < now_ms + SCANNED_MINUTES * MINUTE_MS:
+                self.delayed[spec.queue][namespace][stage.ready_time_ms // MINUTE_MS] += 1
+            return
+        due_ms = run.origin.due_time_ms
+        if due_ms < self.oldest_due_ms.get(namespace, UNLIMITED) and not (
+            stage.attempt_count or stage.hand_retry_count or run.origin.cause is _BACKFILL
+        ):
+            self.oldest_due_ms[namespace] = due_ms
+        ready = self.ready[spec.queue]  # lists the queue even if all its runs are held back
+        if lease.not_ready(state, own, run, now_ms) is not None:
+            return
+        is_alone = not spec.concurrency_key and len(own.pending) + len(own.active) == 1
+        if is_alone or _take_room(state, own, run, taken):
+            ready[namespace] = ready.get(namespace, 0) + 1
+
+
+def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> bool:
+    """Whether a run's job and concurrency key admit it beside the runs counted so far."""
+    most = own.max_held if run.template.overlap is Overlap.ALLOW else 1
+    rooms = {own.scope: most - own.held} if most else {}
+    key = key_scope(run.job, run.template)
+    if key is not None and (most := limits.most_held(state, run, key)):
+        rooms[key] = most - state.held_in(key)
+    if any(taken[scope] >= room for scope, room in rooms.items()):
+        return False
+    taken.update(rooms.keys())
+    return True
+
+
+class Upcoming(OccurrenceCounter):
+    """A forecast that reads only the jobs that are due soon."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__(replica.state, replica.clock.now_ms(), SCANNED_MINUTES)
+        self.due = _by_minute()
+        self._steps = 0
+
+    def cost_us(self) -> int:
+        return 3 * self._steps
+
+    def steps(self) -> Iterator[None]:
+        for _ in self.scan(self._jobs()):
+            self._steps += 1
+            yield
+
+    def _jobs(self) -> Iterator[Job | None]:
+        shards = [set[str]() for _ in range(SHARDS)]
+        for jobs in self._state.due.walk(self.end_ms, RUNS_PER_STEP):
+            if not jobs:
+                yield None
+            for job in jobs:
+                seen = shards[hash(job.name) % SHARDS]
+                if job.name not in seen:  # the walk may find a job twice
+                    seen.add(job.name)
+                    yield job
+
+    def _label(self, job: Job) -> str:
+        return f"{job.template.queue}/{namespace_of(job.name)}"
+
+    def _count(self, label: str, minute: int, count: int, example: Job) -> None:
+        queue, _, namespace = label.partition("/")
+        self.due[queue][namespace][self.start_ms // MINUTE_MS + minute] += count
+
+
+class Demand:
+    """Applies the current limits and pauses of queues and namespaces to two scans."""
+
+    def __init__(self, replica: Replica, backlog: Backlog, upcoming: Upcoming) -> None:
+        self._state, self._now_ms = replica.state, replica.clock.now_ms()
+        self._room = Capacity(replica).room
+        self._backlog, self._upcoming = backlog, upcoming
+        self.scan_time_ms = backlog.time_ms
+
+    def queues(self) -> set[str]:
+        backlog = self._backlog
+        return {*backlog.running, *backlog.ready, *backlog.delayed, *self._upcoming.due}
+
+    def fill(
+        self, demand: QueueDemand, lookahead_ms: int, includes: Callable[[str], bool]
+    ) -> Iterator[None]:
+        """Sets the counts of a named queue, step by step, from the namespaces that are included."""
+        queue, backlog = demand.name, self._backlog
+        running, ready = backlog.running.get(queue, Counter()), backlog.ready.get(queue, {})
+        sources = [each[queue] for each in (backlog.delayed, self._upcoming.due) if queue in each]
+        minutes = range(self._now_ms // MINUTE_MS, (self._now_ms + lookahead_ms) // MINUTE_MS + 1)
+        queue_most, admitted = self._most_per_minute((ScopeKind.QUEUE, queue)), Counter[int]()
+        for namespace in filter(includes, set(running).union(ready, *sources)):
+            scope = ScopeKind.NAMESPACE, namespace
+            demand.running_count += running.get(namespace, 0)
+            if namespace in ready:
+                demand.ready_count += min(ready[namespace], self._room(scope))
+            due = [source[namespace] for source in sources if namespace in source]
+            if due and queue_most and (most := self._most_per_minute(scope)):
+                for minute in filter(minutes.__contains__, set[int]().union(*due)):
+                    count = sum(each[minute] for each in due)
+                    demand.upcoming_count += count
+                    admitted[minute] += min(count, most)
+            yield
+        demand.ready_count = min(demand.ready_count, self._room((ScopeKind.QUEUE, queue)))
+        demand.upcoming_peak_count = min(max(admitted.values(), default=0), queue_most)
+        yield
+
+    def _most_per_minute(self, scope: Scope) -> int:
+        """How many of the runs of one minute a queue or namespace could execute at once."""
+        gate = self._state.gates.get(scope)
+        if gate is None:
+            return UNLIMITED
+        if gate.paused:
+            return 0
+        by_rate = gate.burst + gate.rate_runs * MINUTE_MS // gate.rate_interval_ms
+        return min(gate.max_held or UNLIMITED, by_rate if gate.rate_runs else UNLIMITED)

@@ -1,0 +1,62 @@
+"""Shares a scan between all callers, and repeats it rarely enough to use about 1 % of a core."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Generic, Protocol, TypeVar
+
+from tocsin_node.runtime.slicing import ElapsedClock
+from tocsin_node.service._pages import Slices
+
+QUICK_US = 2_000  # a scan this cheap is repeated for every caller
+REST_FACTOR = 100
+
+
+class Scan(Protocol):
+    def steps(self) -> Iterator[None]:
+        """Does the work. The state may change after each step."""
+
+    def cost_us(self) -> int:
+        """Estimates the CPU time of a repetition. Elapsed time would mostly measure other tasks."""
+
+
+_S = TypeVar("_S", bound=Scan)
+
+
+class Shared(Generic[_S]):
+    def __init__(
+        self, clock: ElapsedClock, slices: Slices, begin: Callable[[], _S], *, rest_max_ms: int
+    ) -> None:
+        self._clock, self._slices, self._begin = clock, slices, begin
+        self._rest_max_ms = rest_max_ms
+        self._last: _S | None = None
+        self._end_ms = 0
+        self._task: asyncio.Task[_S] | None = None
+
+    async def get(self) -> _S:
+        """A finished scan. One that is at most twice as old as intended is used without waiting."""
+        last, age_ms, rest_ms = self._last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
+        if last is not None and age_ms < rest_ms:
+            return last
+        task = self._task = self._task or asyncio.create_task(self._run())
+        if last is not None and age_ms < 2 * rest_ms:
+            return last
+        return await asyncio.shield(task)  # a caller that gives up finds the result next time
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def _rest_ms(self) -> int:
+        cost_us = 0 if self._last is None else self._last.cost_us()
+        return 0 if cost_us <= QUICK_US else min(cost_us * REST_FACTOR // 1000, self._rest_max_ms)
+
+    async def _run(self) -> _S:
+        try:
+            scan = self._begin()
+            await self._slices.begin().run(scan.steps())
+            self._last, self._end_ms = scan, self._clock.elapsed_ms()
+            return scan
+        finally:
+            self._task = None
