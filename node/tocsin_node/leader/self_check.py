@@ -99,8 +99,8 @@ class SelfCheck(LeaderLoop):
 
     def _alarms(self) -> list[str]:
         return [
-            f"the leader {problem} {name}; this is a bug, and another leader will correct it "
-            "(tocsin cluster leader transfer, or restart a single node)"
+            f"the leader {problem} {name}; unless writes are stalled this is a bug, which a new "
+            "leader corrects (tocsin cluster leader transfer, or restart a single node)"
             for problem, passes in self._passes.items()
             for (name, _), count in islice(passes.items(), 1)
             if count >= PASSES
