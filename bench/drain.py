@@ -33,6 +33,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             cluster.start_worker(options.slots)
         ended_s = await cluster.until_drained(client, options.jobs, 60 + options.jobs / 500)
         cpu_after = cluster.cpu_s()
+        # One worker can drain a small backlog before the other is ready for SIGTERM.
+        await cluster.until_workers(client, options.workers)
         starts = cluster.stop_workers()
         began_s = min(start.start_time_s for start in starts)
         found = _load.drained(starts, ended_s - began_s, (cpu_before, cpu_after))

@@ -342,8 +342,12 @@ def celery() -> Iterator[Peer]:
 
 def _own(what: str, jobs: int) -> dict[str, Any]:
     words = ["-m", f"bench.{what}", "--jobs", str(jobs), "--slots", "5000", "--json"]
-    done = subprocess.run([sys.executable, *words], check=True, stdout=subprocess.PIPE, text=True)
-    return _own_figures(json.loads(done.stdout.splitlines()[-1]), with_lateness=what == "herd")
+    # On a signal, `subprocess.run` would kill it before it has stopped its nodes.
+    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE, text=True) as done:
+        output, _ = done.communicate()
+    if done.returncode:
+        raise RuntimeError(f"bench.{what} failed: {output}")
+    return _own_figures(json.loads(output.splitlines()[-1]), with_lateness=what == "herd")
 
 
 def _own_figures(found: dict[str, Any], *, with_lateness: bool) -> dict[str, Any]:
