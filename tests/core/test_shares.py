@@ -12,6 +12,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import shares
 from tocsin_node.core.access import Actor, NamespacePolicy
 from tocsin_node.core.model import (
+    After,
     AttemptOutcome,
     ByteLimits,
     CalendarSpec,
@@ -285,6 +286,26 @@ def test_firing_stops_for_everybody_at_the_ceiling(schema, most):
     assert capacity.SUSPENDED in capacity.firing_note(m.state, job)
 
 
+def test_dependent_runs_cannot_take_the_room_of_other_namespaces():
+    m = machine(pending_runs=LIMIT)
+    m.create("alpha/extract", overlap=Overlap.ALLOW)
+    create(m, "alpha/load", after=(After("alpha/extract"),))  # its worker is down
+    for _ in range(LIMIT + 5):
+        m.due(name="alpha/extract")
+        (run,) = m.state.pending.get("alpha/extract", ())
+        m.succeed(run, m.grant(run))
+    m.now_ms += 10_000
+    assert m.refused(m.fire("alpha/extract")) is Reason.QUOTA_EXCEEDED
+    assert capacity.firing_room(m.state) == 5
+    m.create("bravo/extract")
+    create(m, "bravo/load", after=(After("bravo/extract"),))
+    m.due(name="bravo/extract")
+
+    m.done(c.CancelRuns(m.request(), tuple(m.state.pending.get("alpha/load", ())), ""))
+    m.done(m.fire("alpha/extract"))
+    assert m.state.jobs["alpha/extract"].run_count == LIMIT + 7, "late, but not lost"
+
+
 def test_a_small_namespace_can_retry_while_pending_runs_are_full():
     m = machine(pending_runs=LIMIT)
     names = tuple(finish(m, f"{each}/job", AttemptOutcome.FAILED) for each in ("alpha", "bravo"))
@@ -366,9 +387,10 @@ def test_one_entry_spares_a_bounded_number_of_runs(monkeypatch):
     m = machine()
     for number in range(20):
         finish(m, f"alpha/j{number}")
-    shelf, progress = m.state.usage.finished["alpha"], []
+    progress = []
     for _ in range(3):
         m.limits(finished_runs=15)
+        shelf = m.state.usage.finished["alpha"]
         progress.append((len(shelf.spared), shelf.held))
     assert progress == [(7, 20), (14, 20), (15, 15)]
 

@@ -492,8 +492,12 @@ class World:
             assert result.repeated, (command, result)
 
     def check_fire(self, command: c.Fire, result: Result) -> None:
-        """A fire is refused when its plan is stale or early, and for no other reason."""
+        """A fire is refused when its plan is stale or early, or to hold back dependent runs."""
         if isinstance(result, Applied):
+            return
+        if result.reason is Reason.QUOTA_EXCEEDED:
+            assert self.state.schema >= 6, result
+            assert "other jobs run after it" in result.message, result
             return
         assert result.reason in FIRE_REFUSALS, result
         if result.reason is Reason.NOT_DUE:

@@ -664,6 +664,7 @@ def _shelved(state: State) -> list[tuple[int, int]]:
 def _load_shelved(state: State, indexes: tuple[int, int]) -> None:
     usage = state.usage
     usage.sort()
+    usage.rank()
     while shelve_runs(state, indexes[0]) or usage.shelve_outputs(indexes[1]):
         pass
     usage.finished.next_index, usage.outputs.next_index = indexes
@@ -710,8 +711,6 @@ def _shelf_table(resource: str, part: str) -> _Table:
     """The `spared` or `released` runs on the `finished` or `outputs` shelves."""
 
     def load(state: State, name: str) -> None:
-        own = state.run_indexes[state.runs[name].job]
-        own.was_spared = True
         shelf = getattr(state.usage, resource)[namespace_of(name)]
         (shelf.spare if part == "spared" else shelf.release)(name)
 

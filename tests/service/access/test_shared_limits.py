@@ -55,6 +55,23 @@ async def test_a_worker_outage_does_not_stop_other_teams_or_their_alerts(tmp_pat
         assert (finding.message, finding.level, "quota" in finding.fix) == (alarm, "failed", True)
 
 
+async def test_an_upstream_job_waits_near_the_ceiling_and_then_catches_up(tmp_path, monkeypatch):
+    monkeypatch.setattr("tocsin_node.leader.ticker.REPLAN_MS", 100)
+    async with cluster(tmp_path, "{pending_runs: 16}") as teams:
+        root, state = teams.root, teams.server.group.replica.state
+        for name in ("red/flood", "blue/flood"):
+            await root.create(name)
+        names = [await root.trigger(job) for job in ["red/flood"] * 16 + ["blue/flood"] * 2]
+        await root.create("red/extract", schedules=EVERY_SECOND)
+        await root.create("red/after", after=[{"job": "red/extract"}])
+        await until(lambda: "red/extract" in state.alerts.unplannable)
+        assert "too many pending runs" in (await teams.admin.get_job("red/extract")).alert.message
+        fired = state.jobs["red/extract"].run_count
+        await teams.admin.cancel_runs(names)
+        await until(lambda: state.jobs["red/extract"].run_count > fired)
+        assert await alarms(teams) == ()
+
+
 async def test_heavy_output_does_not_erase_the_error_of_another_team(tmp_path):
     async with cluster(tmp_path, "{total_outputs: 1MiB}") as teams:
         root = teams.root

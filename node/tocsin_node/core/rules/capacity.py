@@ -94,12 +94,12 @@ _METERS = {
     shares.FINISHED_RUNS: _Meter(
         lambda state: state.limits.finished_runs,
         lambda state: len(state.finished),
-        lambda state: _Column(state.usage.finished),
+        lambda state: _Column(state.namespace_leases, "finished_count"),
     ),
     shares.OUTPUTS: _Meter(
         lambda state: state.byte_limits.outputs,
         lambda state: state.usage.output_bytes,
-        lambda state: _Column(state.usage.outputs),
+        lambda state: _Column(state.namespace_leases, "output_bytes"),
     ),
     shares.REQUEST_IDS: _Meter(
         lambda state: state.limits.request_ids,
@@ -216,6 +216,23 @@ def must_coalesce(state: State, namespace: str) -> bool:
         return False
     own = share(state, shares.PENDING_RUNS, namespace)
     return shares.is_large(limit=own.limit, held=own.held) or 0 < own.quota <= own.held
+
+
+def is_near_ceiling(state: State) -> bool:
+    """Whether half of the room between the limit on pending runs and its ceiling is used."""
+    limit = state.limits.pending_runs
+    return state.schema >= 6 and 2 * len(state.waiting) >= limit + shares.ceiling(limit)
+
+
+def upstream_refusal(state: State, job: str) -> Rejected | None:
+    """Near the ceiling: why a job may not fire because each of its runs starts others.
+
+    Dependent runs are never refused or coalesced, so they would stop firing for everybody.
+    """
+    if job not in state.dependants or not must_coalesce(state, namespace := namespace_of(job)):
+        return None
+    message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
+    return _rejected(state, shares.PENDING_RUNS, message, shares.PENDING_RUNS.setting)
 
 
 def firing_note(state: State, job: Job) -> str:

@@ -105,6 +105,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
     spares_left = SPARED_MAX + 3 * len(state.changed_runs)
     shelved_left = SHELVED_MAX + 8 * len(state.changed_runs)
     is_all_shelved = False
+    state.usage.rank()
     while spares_left:
         shelf = shelves.largest()
         name = shelf.oldest()
@@ -124,5 +125,4 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
             yield name
         else:
             shelf.spare(name)
-            own.was_spared = True
             spares_left -= 1

@@ -75,6 +75,7 @@ def fire_all(state: State, group: Fires) -> list[Result]:
         prepared.append(_prepare(state, decision))
     results: list[Result] = []
     moved: list[Job] = []
+    is_near_ceiling = capacity.is_near_ceiling(state)
     seen = zip(group.names, group.uids, group.versions, group.marks(), strict=True)
     for name, uid, version, mark_ms in seen:
         job = jobs.get(name)
@@ -91,6 +92,8 @@ def fire_all(state: State, group: Fires) -> list[Result]:
             results.append(checks.stale(job))
         elif early:
             results.append(Rejected(Reason.NOT_DUE, f"an occurrence of {name} is not due yet"))
+        elif is_near_ceiling and (refused := capacity.upstream_refusal(state, name)):
+            results.append(refused)
         else:
             run_count = job.run_count
             for each in prepared:

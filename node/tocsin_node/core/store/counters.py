@@ -27,6 +27,7 @@ class LeaseCounter:
     finished_count: int = 0
     output_bytes: int = 0
     is_ranked: bool = True  # if so, call `Usage.grew` after raising one of those two
+    has_spared: bool = False  # eviction may have spared some of its runs; see shelves.py
     references: int = 0  # from run indexes, which keep the counter alive
 
 

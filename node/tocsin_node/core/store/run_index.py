@@ -46,7 +46,6 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0
-    was_spared: bool = False  # a run may be among the spared ones of its namespace; see shelves.py
 
     @property
     def scope(self) -> Scope:

@@ -166,7 +166,7 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     counter.finished_count += 1
     if counter.is_ranked:
         state.usage.grew(counter)
-    if own.was_spared and own.done:
+    if counter.has_spared and own.done:
         _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
 

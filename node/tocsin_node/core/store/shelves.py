@@ -52,6 +52,7 @@ class Shelf(Holder):
     def spare(self, run: str) -> None:
         self.remove(run)
         self.spared[run] = None
+        self.counter.has_spared = True
 
     def release(self, run: str) -> None:
         self.remove(run)
@@ -79,11 +80,6 @@ class Shelves(Ranking[Shelf]):
     def __init__(self) -> None:
         super().__init__()
         self.next_index = 0  # replicated: runs that ended before this log index are shelved
-
-    def largest(self) -> Shelf:
-        for shelf in self._grown.values():
-            shelf.counter.is_ranked = True
-        return super().largest()
 
     def shelve(self, runs: list[str], end_index: int) -> None:
         """Appends all the runs that ended at the next log index that has any."""

@@ -10,11 +10,14 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.shelves import Shelf, Shelves
 
+_finished_count, _output_bytes = attrgetter("finished_count"), attrgetter("output_bytes")
+
 
 class Usage:
     """Usage by namespace. A run's output is its result, error messages and details."""
 
     __slots__ = (
+        "_grown",
         "_unshelved",
         "calendars",
         "checkpoints",
@@ -31,6 +34,7 @@ class Usage:
         self.finished = Shelves()
         self.outputs = Shelves()
         self.output_bytes = 0
+        self._grown: dict[str, LeaseCounter] = {}  # since the last call of `rank`
         # Output size by run, grouped by the log index that ended the run's last attempt.
         self._unshelved: OrderedDict[int, dict[str, int]] = OrderedDict()
 
@@ -44,19 +48,28 @@ class Usage:
 
     def grew(self, counter: LeaseCounter) -> None:
         """Notes that a namespace has more finished runs or output than eviction last saw."""
-        name, counter.is_ranked = counter.scope[1], False
-        if name not in self.finished:
-            self.finished[name] = Shelf(counter, attrgetter("finished_count"))
-            self.outputs[name] = Shelf(counter, attrgetter("output_bytes"))
-        self.finished.grew(self.finished[name])
-        self.outputs.grew(self.outputs[name])
+        counter.is_ranked = False
+        self._grown[counter.scope[1]] = counter
+
+    def rank(self) -> None:
+        """Brings the shelves and their ranking up to date. Call it before using them."""
+        for name, counter in self._grown.items():
+            if name not in self.finished:
+                self.finished[name] = Shelf(counter, _finished_count)
+                self.outputs[name] = Shelf(counter, _output_bytes)
+            self.finished.grew(self.finished[name])
+            self.outputs.grew(self.outputs[name])
+            counter.is_ranked = True
+        self._grown.clear()
 
     def forget(self, scope: Scope) -> None:
         """Removes the shelves, which are empty, of a namespace whose counter was removed."""
         kind, name = scope
-        if kind is ScopeKind.NAMESPACE and name in self.finished:
-            self.finished.remove(name)
-            self.outputs.remove(name)
+        if kind is ScopeKind.NAMESPACE:
+            self._grown.pop(name, None)
+            if name in self.finished:
+                self.finished.remove(name)
+                self.outputs.remove(name)
 
     def change_run(self, counter: LeaseCounter, before: Run | None, after: Run) -> None:
         """Accounts for a new or changed run, given the counter of its namespace."""
@@ -77,12 +90,13 @@ class Usage:
             self.add_output(counter, after.name, stage.attempts[-1].end_index, size)
 
     def remove_run(self, counter: LeaseCounter, run: Run) -> None:
-        if run.stage.attempts:
+        stage = run.stage
+        if stage.attempts:
             self._remove_output(counter, run)
         if run.origin.payload:
             self.payloads.add(counter.scope[1], -len(run.origin.payload))
-        if run.stage.checkpoint:
-            self.checkpoints.add(counter.scope[1], -len(run.stage.checkpoint))
+        if stage.checkpoint:
+            self.checkpoints.add(counter.scope[1], -len(stage.checkpoint))
 
     def add_output(self, counter: LeaseCounter, run: str, end_index: int, size: int) -> None:
         """Accounts for the output of a run that had none."""
