@@ -42,6 +42,7 @@ CORE_MAY_IMPORT = frozenset(
         "msgspec",
         "operator",
         "re",
+        "struct",
         "types",
         "typing",
     }
