@@ -15,7 +15,7 @@ from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.web.pages import frame
 from tocsin_node.web.pages.job_form import form_of, job_of
 
-LISTS = ("/", "/jobs", "/jobs?q=report", "/runs", "/forecast", "/queues", "/cluster")
+LISTS = ("/", "/jobs", "/jobs?q=report", "/runs", "/forecast", "/queues", "/usage", "/cluster")
 HOSTILE = "<i x='\">{{7*7}}"
 FORM = {"job": "red/new", "queue": "red", "what": "handler", "handler": "h"}
 
@@ -65,6 +65,7 @@ async def test_a_team_sees_nothing_of_another(web):
     log = "/v1/logs?run=blue/report/manual-1"
     for path in (job, run, log, f"{job}/edit", f"{job}/backfill", "/?namespace=blue", "/access"):
         await text_of(web, path, status=403, token=token)
+    await text_of(web, "/usage?namespace=blue", status=403, token=token)
     review = await text_of(web, "/editor/review", FORM | {"job": "blue/report"}, token=token)
     assert "editor:blue" in review
 
@@ -97,7 +98,14 @@ async def test_bad_parameters_are_no_server_errors(web):
     keys = "q", "show", "page", "namespace", "job", "at", "before", "attempt", "from", "to"
     values = "%00%22=", "9" * 30, "0001-01-01T00:00", "9999-12-31T23:59:59Z"
     zone = {"Cookie": "tocsin_zone=Asia%2FTokyo"}
-    for path in ("/jobs", "/runs", "/access", *pages_of("red"), "/jobs/red/report/backfill"):
+    for path in (
+        "/jobs",
+        "/runs",
+        "/usage",
+        "/access",
+        *pages_of("red"),
+        "/jobs/red/report/backfill",
+    ):
         for query in (f"{key}={value}" for key in keys for value in values):
             assert (await web.http(f"{path}?{query}", headers=zone)).status < 500, (path, query)
     for zone in ("..%2Fx", "Europe", "%00", "x" * 500):

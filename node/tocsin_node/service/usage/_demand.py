@@ -59,7 +59,8 @@ class Backlog:
         return len(self._replica.state.waiting) + len(self._replica.state.leases)
 
     def cost_us(self) -> int:
-        return min(self._size, self._unfinished())  # so the end of a backlog is noticed quickly
+        # A backlog that has shrunk is cheap to count again, so its end is noticed quickly.
+        return 2 * min(self._size, self._unfinished())
 
     def steps(self) -> Iterator[None]:
         state, taken = self._replica.state, Counter[Scope]()

@@ -144,7 +144,7 @@ class Usage:
         if (wait_ms := self.longest_wait_ms(message.name)) is not None:
             message.longest_wait.FromMilliseconds(wait_ms)
             if wait_ms > LATE_MS:
-                yield f"a run has waited {_elapsed(wait_ms)}{' (paused)' if message.paused else ''}"
+                yield f"waiting {_elapsed(wait_ms)}{' (paused)' if message.paused else ''}"
         if (started := self.percentiles(message.name)) is not None:
             lateness = message.lateness
             lateness.run_count = started.run_count
@@ -153,7 +153,7 @@ class Usage:
             lateness.p99.FromMilliseconds(started.p99_ms)
             lateness.max.FromMilliseconds(started.max_ms)
             if started.p99_ms > LATE_MS:
-                yield f"runs started up to {_elapsed(started.max_ms)} late"
+                yield f"up to {_elapsed(started.max_ms)} late"
 
     def _status(self, meter: Meter, used: int, quota: int) -> pb.UsageStatus.ValueType:
         resource, _, total, limit = meter

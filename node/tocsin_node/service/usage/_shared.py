@@ -30,13 +30,13 @@ class Shared(Generic[_S]):
     ) -> None:
         self._clock, self._slices, self._begin = clock, slices, begin
         self._rest_max_ms = rest_max_ms
-        self._last: _S | None = None
+        self.last: _S | None = None  # the newest finished scan
         self._end_ms = 0
         self._task: asyncio.Task[_S] | None = None
 
     async def get(self) -> _S:
         """A finished scan. One that is at most twice as old as intended is used without waiting."""
-        last, age_ms, rest_ms = self._last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
+        last, age_ms, rest_ms = self.last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
         if last is not None and age_ms < rest_ms:
             return last
         task = self._task = self._task or asyncio.create_task(self._run())
@@ -49,14 +49,14 @@ class Shared(Generic[_S]):
             self._task.cancel()
 
     def _rest_ms(self) -> int:
-        cost_us = 0 if self._last is None else self._last.cost_us()
+        cost_us = 0 if self.last is None else self.last.cost_us()
         return 0 if cost_us <= QUICK_US else min(cost_us * REST_FACTOR // 1000, self._rest_max_ms)
 
     async def _run(self) -> _S:
         try:
             scan = self._begin()
             await self._slices.begin().run(scan.steps())
-            self._last, self._end_ms = scan, self._clock.elapsed_ms()
+            self.last, self._end_ms = scan, self._clock.elapsed_ms()
             return scan
         finally:
             self._task = None

@@ -11,7 +11,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.monitoring.lateness import Lateness
 from tocsin_node.planning.forecast import MINUTE_MS
-from tocsin_node.replica import Replica
+from tocsin_node.replica import Changes, Replica
 from tocsin_node.service._convert import put_time
 from tocsin_node.service._pages import SORTED_AT_ONCE, Slices, decode_token, encode_token
 from tocsin_node.service.access.caller import Caller, Role
@@ -34,6 +34,7 @@ class UsageService(ServiceBase):
         self._slices = slices
         self._lateness = Lateness()
         replica.subscribe(self._lateness.on_changes)
+        replica.subscribe(self._release_replaced_state)
         clock = replica.clock
         self._backlog = Shared(
             clock, slices, lambda: Backlog(replica), rest_max_ms=_demand.BACKLOG_REST_MAX_MS
@@ -42,16 +43,18 @@ class UsageService(ServiceBase):
             clock, slices, lambda: Upcoming(replica), rest_max_ms=_demand.UPCOMING_REST_MAX_MS
         )
         self._ranking = Shared(clock, slices, self._rank_all, rest_max_ms=RANKING_REST_MAX_MS)
-        self._usage: Usage | None = None  # of the newest request
         self._orders: dict[str, list[Rank]] = {}  # by the id in page tokens, oldest first
 
     def close(self) -> None:
         for shared in self._backlog, self._upcoming, self._ranking:
             shared.close()
 
+    def _release_replaced_state(self, changes: Changes) -> None:
+        if changes.restored:
+            self._upcoming.last = self._ranking.last = None
+
     async def usage(self) -> Usage:
-        self._usage = Usage(self._replica, self._lateness, await self._backlog.get())
-        return self._usage
+        return Usage(self._replica, self._lateness, await self._backlog.get())
 
     async def demand(self) -> Demand:
         # In this order, an occurrence that fires in between is counted twice rather than never.
@@ -105,8 +108,9 @@ class UsageService(ServiceBase):
         return ranking.ranks
 
     def _rank_all(self) -> Ranking:
-        assert self._usage is not None, "a request reads the usage before the order"
-        return Ranking(self._usage, self._usage.names())
+        assert self._backlog.last is not None, "a request reads the usage before the order"
+        usage = Usage(self._replica, self._lateness, self._backlog.last)
+        return Ranking(usage, usage.names())
 
     def _keep(self, order: list[Rank]) -> str:
         """Keeps an order, so that a namespace whose rank changes between pages is listed once."""

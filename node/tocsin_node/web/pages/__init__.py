@@ -7,7 +7,7 @@ from pathlib import Path
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from tocsin_node.web.pages import cluster, editor, jobs, overview, runs
+from tocsin_node.web.pages import cluster, editor, jobs, overview, runs, usage
 from tocsin_node.web.pages.frame import login, page
 
 _JOB = "/jobs/{namespace}/{job}"
@@ -25,6 +25,7 @@ ROUTES = [
     Route("/runs", page(runs.search)),
     Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
     Route("/queues", page(cluster.queues)),
+    Route("/usage", page(usage.usage)),
     Route("/cluster", page(cluster.members)),
     Route("/access", page(cluster.access_log)),
     Route("/login", login),

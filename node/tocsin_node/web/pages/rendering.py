@@ -14,6 +14,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from jinja2.runtime import Context
 from markupsafe import Markup
 
+from tocsin._input.sizes import shown_size
+
 _VISIBLE: dict[int, str | int] = {
     **{code: f"^{chr(64 + code)}" for code in range(32) if chr(code) not in "\t\n\r"},
     # C1 controls, bidirectional overrides and lone surrogates.
@@ -112,6 +114,7 @@ TEMPLATES.filters.update(
     attempt_seconds=_attempt_seconds,
     word=_word,
     counted=_counted,
+    size=shown_size,
     pretty=_pretty,
     axis_top=_axis_top,
     job_of=lambda run: run.rpartition("/")[0],
