@@ -122,6 +122,75 @@ def test_while_a_majority_elects_the_hint_is_to_look_again(
     assert "start the unreachable nodes" in tocsin("cluster", "status").stderr
 
 
+def test_a_new_cluster_names_the_founder_that_it_waits_for(tocsin, client):
+    client.statuses = {node: make_status(node, "", term=0) for node in ("n1", "n2")}
+    result = tocsin("cluster", "status")
+    assert result.exit_code == 5
+    assert "no leader: the cluster has not been founded yet" in result.stderr
+    assert "hint: start n3" in result.stderr
+    assert "quorum 2/3" not in result.stdout
+
+
+def test_a_rejoining_majority_is_told_to_restore_and_not_to_wait(tocsin, client):
+    client.statuses = {
+        node: replace(make_status(node, "", term=0), rejoining=True) for node in ("n2", "n3")
+    }
+    client.statuses["n1"] = make_status("n1", "")
+    result = tocsin("cluster", "status")
+    assert result.exit_code == 5
+    assert "no leader: n2, n3 cannot vote" in result.stderr
+    assert "tocsin backup extract" in result.stderr
+    del client.statuses["n3"]
+    assert "hint: start the unreachable nodes" in tocsin("cluster", "status").stderr
+
+
+def with_a_foreign_node(term):
+    """n1 leads n3. n2 comes from another restore, and has a higher index."""
+    statuses = {node: make_status(node, "n1") for node in ("n1", "n3")}
+    first, second, third = statuses["n1"].members
+    refused = replace(second, replication_fault="another restore", reachable=False)
+    statuses["n1"] = replace(statuses["n1"], members=(first, refused, third))
+    statuses["n2"] = replace(
+        make_status("n2", "", term=term),
+        commit_index=9000,
+        applied_index=9000,
+        alarms=("node n1 is not replicating",),
+    )
+    return statuses
+
+
+@pytest.mark.parametrize("term", [2, 7])
+def test_a_node_with_foreign_data_does_not_speak_for_the_cluster(tocsin, client, term):
+    client.statuses = with_a_foreign_node(term)
+    result = tocsin("cluster", "status")
+    assert result.exit_code == 8
+    rows = [line.split() for line in result.stdout.splitlines()[1:4]]
+    assert [(row[1], row[6]) for row in rows] == [
+        ("LEADER", "0"),
+        ("stuck", "-"),
+        ("follower", "2"),
+    ]
+    assert "ALARM: stuck node n2 reports: node n1 is not replicating" in result.stdout
+
+
+@pytest.mark.parametrize("term", [2, 7])
+def test_a_node_with_foreign_data_is_not_backed_up(tocsin, client, tmp_path, term):
+    client.statuses = with_a_foreign_node(term)
+    result = tocsin("cluster", "backup", str(tmp_path / "b"), "-o", "json")
+    assert json.loads(result.stdout)["nodeId"] == "n3"
+
+
+def test_a_node_without_data_is_not_backed_up(tocsin, client, tmp_path):
+    empty = replace(make_status("n1", "", term=0), rejoining=True, applied_index=1)
+    client.statuses = {"n1": empty, "n2": make_status("n2", "")}
+    result = tocsin("cluster", "backup", str(tmp_path / "b"), "-o", "json")
+    assert json.loads(result.stdout)["nodeId"] == "n2"
+    del client.statuses["n2"]
+    result = tocsin("cluster", "backup", str(tmp_path / "c"))
+    assert result.exit_code == 5
+    assert not (tmp_path / "c").exists()
+
+
 def test_no_leader_is_5_and_still_shows_the_nodes(tocsin: Tocsin, client: FakeClient) -> None:
     client.statuses = {"n1": make_status("n1", "")}
     result = tocsin("cluster", "status")

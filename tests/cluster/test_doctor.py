@@ -161,3 +161,8 @@ def test_only_states_of_one_entry_and_format_are_compared(answers, levels):
         for number, each in enumerate(answers)
     }
     assert " ".join(each.level for each in _checks.states(found["n0"], found)) == levels
+
+
+def test_a_founder_that_would_refuse_its_empty_directory(tmp_path):
+    scratch = Scratch(tmp_path, ["n1"], "raft: {found_before: '2020-01-01T00:00:00Z'}\n")
+    assert problems(scratch, "--node", "n1") == {"failed data n1"}

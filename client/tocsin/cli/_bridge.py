@@ -53,6 +53,20 @@ def check_host(config: Config, node_id: str) -> tuple[list[str], list[str], Disk
     )
 
 
+def data_problems(config: Config, node_id: str) -> list[str]:
+    """Why a founder would refuse to start on its empty data directory."""
+    from tocsin_node.clock import HostClock
+    from tocsin_node.raft.errors import StartRefused
+    from tocsin_node.recovery import founding
+
+    try:
+        if node_id in config.founder_ids:
+            founding.check(config, node_id, now_ms=HostClock().wall_ms())
+    except StartRefused as error:
+        return [str(error)]
+    return []
+
+
 def validate_job(job: Job, config: Config | None) -> None:
     """Raises ValueError if a cluster would reject the job regardless of its state."""
     from tocsin import _convert

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -66,7 +67,9 @@ class Health:
         for node in self.nodes:
             if node.status is None:
                 continue
-            alarms += node.status.alarms
+            # A node with the wrong data blames the healthy ones.
+            source = f"stuck node {node.id} reports: " if self.is_stuck(node.id) else ""
+            alarms += [source + each for each in node.status.alarms if each not in alarms]
             if not self._is_linked(node):
                 alarms.append(
                     f"node {node.id}: not connected to leader {self.leader}; check both logs"
@@ -78,10 +81,48 @@ class Health:
         known = [answer.restored for answer in self.answers if answer.restored is not None]
         return max(known, key=lambda restored: restored.index, default=None)
 
+    @property
+    def awaits_founders(self) -> bool:
+        """Whether no reachable node has seen an election, and other founders are unreachable."""
+        is_new = not any(answer.term or answer.rejoining for answer in self.answers)
+        return is_new and not self.leader and len(self.answers) < len(self.nodes)
+
+    def why_no_leader(self) -> tuple[str, str]:
+        """The likely reason that there is no leader, and the remedy."""
+        if self.awaits_founders:
+            down = ", ".join(node.id for node in self.nodes if node.status is None)
+            return (
+                "the cluster has not been founded yet",
+                f"start {down}: a new cluster waits for all of its founders."
+                " If the cluster already exists, check that the right disks are mounted",
+            )
+        voters, needed = [node for node in self.nodes if not node.learner], majority(self.voters)
+        rejoining = [node.id for node in voters if node.status and node.status.rejoining]
+        if len(voters) - len(rejoining) < needed:
+            return (
+                f"{', '.join(rejoining)} cannot vote, and rejoining needs a majority that can",
+                "stop all nodes, run tocsin backup extract on a node that kept its data,"
+                " and tocsin restore that file on every node",
+            )
+        up = sum(node.status is not None for node in voters) - len(rejoining)
+        counted = f"{len(self.answers)} of {len(self.nodes)} nodes are reachable"
+        if rejoining:
+            counted += f" ({', '.join(rejoining)} without a vote)"
+        return (
+            f"{counted}, {needed} are needed",
+            "an election takes a second or two; try again, and then check the links between nodes"
+            if up >= needed
+            else "start the unreachable nodes; if their data is lost,"
+            " see tocsin backup extract --help",
+        )
+
+    def is_stuck(self, node_id: str) -> bool:
+        """Whether the node is known not to store the log. Its data may be another cluster's."""
+        member = self.members.get(node_id)
+        return member is not None and bool(member.replication_fault)
+
     def is_replicating(self, node: Node) -> bool:
-        member = self.members.get(node.id)
-        stuck = member is not None and bool(member.replication_fault)
-        return node.status is not None and self._is_linked(node) and not stuck
+        return node.status is not None and self._is_linked(node) and not self.is_stuck(node.id)
 
     def _is_linked(self, node: Node) -> bool:
         """Whether the leader has a link to the node. One that answers clients may have none."""
@@ -136,10 +177,17 @@ def _ask(client: Client, addresses: Mapping[str, str], *, by_address: bool) -> l
 
 
 def leader_of(answers: list[ClusterStatus]) -> str:
-    """Id of the leader that the newest term knows; empty if it knows none.
+    """The leader that a majority follows, or else that of the newest term. Empty if unknown.
 
-    A node that was cut off may still name the leader of an older term.
+    A node that was cut off may still name the leader of an older term, and a node with data from
+    before a restore may have a higher term than the cluster.
     """
+    followers = Counter((answer.term, answer.leader_id) for answer in answers)
+    for answer in answers:
+        if answer.leader_id == answer.node_id:
+            voters = sum(not member.learner for member in answer.members)
+            if followers[answer.term, answer.leader_id] >= majority(max(voters, len(answers))):
+                return answer.leader_id
     newest = max(answer.term for answer in answers)
     return max(answer.leader_id for answer in answers if answer.term == newest)
 

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from tocsin.cli import _complete, _output
-from tocsin.cli._health import EXIT_DEGRADED, Health, Node, ask_nodes, leader_of, majority
+from tocsin.cli._health import EXIT_DEGRADED, Health, Node, ask_nodes, majority
 from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -76,13 +76,8 @@ def status(ctx: click.Context, settings: Settings) -> None:
         text=lambda: _print_nodes(health),
     )
     if not health.leader:
-        reachable, needed = len(health.answers), majority(health.voters)
-        raise NoLeader(
-            f"no leader: {reachable} of {len(nodes)} nodes are reachable, {needed} are needed",
-            hint="an election takes a second or two; try again"
-            if reachable >= needed
-            else "start the unreachable nodes",
-        )
+        reason, remedy = health.why_no_leader()
+        raise NoLeader(f"no leader: {reason}", hint=remedy)
     if health.voters_up < len(nodes) or health.alarms:
         ctx.exit(EXIT_DEGRADED)
 
@@ -124,24 +119,33 @@ def backup(settings: Settings, /, *, file: Path, node: str | None, force: bool) 
 
 
 def _node_to_copy(nodes: list[Node], wanted: str | None) -> Node:
-    """The wanted node; else who has applied most, and rather not the leader, which is busy."""
+    """The wanted node, or else an up-to-date one. Prefers a follower, as the leader is busy."""
     if wanted is not None:
         named = next((node for node in nodes if node.id == wanted), None)
         if named is None:
             known = ", ".join(node.id for node in nodes)
             raise click.UsageError(f"unknown node {wanted!r}; the nodes are {known}")
         return named
-    answers = {node.id: node.status for node in nodes if node.status is not None}
-    if not answers:
+    if not any(node.status for node in nodes):
         raise Unavailable("no node is reachable")
-    leader = leader_of(list(answers.values()))
+    health = Health(nodes)
+    answers = {
+        node.id: node.status
+        for node in nodes
+        if node.status is not None and not node.status.rejoining and health.is_replicating(node)
+    }
+    if not answers:
+        raise Unavailable(
+            "every reachable node is rejoining or stuck, and may not have the cluster's data",
+            hint="check tocsin cluster status, or choose a node with --node",
+        )
     newest = max(answer.applied_index for answer in answers.values())
     current = [
         node
         for node in nodes
         if node.id in answers and newest - answers[node.id].applied_index <= BACKUP_LAG_MAX
     ]
-    return next((node for node in current if node.id != leader), current[0])
+    return next((node for node in current if node.id != health.leader), current[0])
 
 
 def _progress() -> Callable[[int, int], None] | None:
@@ -250,7 +254,11 @@ def quorum_words(up: int, count: int) -> str:
 
 
 def _print_nodes(health: Health) -> None:
-    newest = max(answer.commit_index for answer in health.answers)
+    # A stuck node's index may belong to another log.
+    newest = max(
+        (answer.commit_index for answer in health.answers if not health.is_stuck(answer.node_id)),
+        default=0,
+    )
     rows = []
     for node in health.nodes:
         status = node.status
@@ -258,6 +266,7 @@ def _print_nodes(health: Health) -> None:
             rows.append([node.id, "-", "NO", *["-"] * 5, node.api_address, *["-"] * 4])
             continue
         member = health.members.get(node.id)
+        lag = newest - status.applied_index
         leads = node.id == health.leader and node.role is NodeRole.LEADER
         rows.append(
             [
@@ -267,7 +276,7 @@ def _print_nodes(health: Health) -> None:
                 str(status.term),
                 str(status.commit_index),
                 str(status.applied_index),
-                str(max(0, newest - status.applied_index)),
+                "-" if lag < 0 and health.is_stuck(node.id) else str(max(0, lag)),
                 str(status.process_id),
                 node.api_address,
                 status.version,
@@ -284,7 +293,10 @@ def _print_nodes(health: Health) -> None:
         rows,
         right=[False, False, False, True, True, True, True, True, False, False, True, False, False],
     )
-    click.echo(quorum_words(health.voters_up, health.voters))
+    if health.awaits_founders:
+        click.echo(f"not founded: {len(health.answers)} of {len(health.nodes)} founders are up")
+    else:
+        click.echo(quorum_words(health.voters_up, health.voters))
     click.echo(_work_words(health.best))
     click.echo(_clock_words(health.best))
     for alarm in health.alarms:

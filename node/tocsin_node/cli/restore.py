@@ -103,6 +103,8 @@ def restore(
         )
     again = ["tocsin", "restore", str(backup), "-c", str(settings.cluster_file)]
     again += ["--at", str(plan.at), "--incarnation", plan.incarnation, "--node"]
+    # With --at, this is a later host, and the first one has printed the commands for all.
+    missing = [id_ for id_ in config.node_ids if id_ not in made] if at is None else []
     _output.show_object(
         settings,
         lambda: {
@@ -114,7 +116,7 @@ def restore(
             "inFlightRuns": list(plan.in_flight),
         },
         name=plan.incarnation,
-        text=lambda: _tell(plan, made, [id_ for id_ in config.node_ids if id_ not in made], again),
+        text=lambda: _tell(plan, made, missing, again),
     )
 
 

@@ -29,9 +29,10 @@ def check(config: Config, node_id: str, *, now_ms: int) -> None:
     else:
         return
     raise StartRefused(
-        f"data folder {folder} has no data, and {reason}: check that its disk is mounted; if the"
-        f" data is lost, run tocsin node --node {node_id} --rejoin or tocsin restore; to create an"
-        " empty cluster, start each founder once with --new-cluster"
+        f"data folder {folder} has no data, and {reason}: check that its disk is mounted. If a"
+        " majority of the nodes still has its data, start this node once with --rejoin; if not,"
+        " run tocsin restore on every node. To create an empty cluster, start each founder once"
+        " with --new-cluster"
     )
 
 

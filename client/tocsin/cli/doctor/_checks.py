@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from shlex import quote
 
+from tocsin.cli._health import Health
 from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StateDigest
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 
@@ -61,7 +62,8 @@ def listed(
     return failed or [Finding(check, subject, otherwise)]
 
 
-def node(report: NodeDiagnostics) -> Iterator[Finding]:
+def node(report: NodeDiagnostics, *, stuck: bool = False) -> Iterator[Finding]:
+    """Checks one node. A `stuck` node's view of its peers is ignored: it blames healthy ones."""
     name, alarms = report.node_id, sorted(report.alarm_kinds.items())
     yield from listed(
         "links",
@@ -78,7 +80,7 @@ def node(report: NodeDiagnostics) -> Iterator[Finding]:
         fix=CERTIFICATE_FIX,
     )
     for text, kind in alarms:
-        if kind != "certificate":
+        if kind != "certificate" and not (stuck and kind == "replication"):
             fix = _ALARM_FIXES.get(kind, "remove the named cause; the node's log has details")
             yield Finding("alarms", name, text, Level.FAILED, fix)
     if report.disk is not None:
@@ -126,16 +128,14 @@ def _certificates(pem: str) -> frozenset[str]:
     return frozenset("".join(part.partition("-----")[0].split()) for part in parts)
 
 
-def quorum(answers: Sequence[ClusterStatus], leader: str) -> Iterator[Finding]:
-    yield graded(
-        "quorum",
-        "cluster",
-        f"{leader} is the leader" if leader else "there is no leader",
-        fails=not leader,
-        fix="start and connect a majority; if its disks are lost, see tocsin backup extract --help",
-    )
-    for answer in answers:
-        if answer.rejoining:
+def quorum(health: Health) -> Iterator[Finding]:
+    if leader := health.leader:
+        yield Finding("quorum", "cluster", f"{leader} is the leader")
+    else:
+        reason, fix = health.why_no_leader()
+        yield Finding("quorum", "cluster", f"there is no leader: {reason}", Level.FAILED, fix)
+    for answer in health.answers:
+        if answer.rejoining and leader:
             fix = "tocsin cluster member list shows what it is waiting for"
             yield Finding("quorum", answer.node_id, "has no vote yet", Level.WARNING, fix)
         if answer.node_id == leader:

@@ -12,8 +12,8 @@ import click
 
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import resolve
-from tocsin.cli._bridge import check_host, checked_config
-from tocsin.cli._health import NODE_TIMEOUT_S, Node, ask_nodes, leader_of
+from tocsin.cli._bridge import check_host, checked_config, data_problems
+from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks
@@ -34,6 +34,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
         nodes = ask_nodes(settings)
     except ApiError:
         nodes = [Node(name, address, None) for name, address in configured.items()]
+    health = Health(nodes) if any(node.status for node in nodes) else None
     reports: list[NodeDiagnostics] = []
     addresses: dict[str, str] = {}
     with ThreadPoolExecutor(len(nodes)) as threads:
@@ -43,19 +44,19 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
             if report is not None:
                 reports.append(report)
                 addresses[report.node_id] = node.api_address
-                yield from _checks.node(report)
-    answers = [node.status for node in nodes if node.status is not None]
-    if not answers:
+                yield from _checks.node(report, stuck=bool(health and health.is_stuck(node.id)))
+    if health is None:
         fix = "fix the failures above, and check that the addresses are those of this cluster"
         yield Finding("quorum", "cluster", "no node reported its status", Level.SKIPPED, fix)
         return
-    file, leader = configured.credentials, leader_of(answers)
+    file, leader = configured.credentials, health.leader
     yield from _checks.trust(reports, file.current().ca if file else None)
-    yield from _checks.quorum(answers, leader)
-    yield from _checks.versions(answers, reports)
+    yield from _checks.quorum(health)
+    # Only a leader raises the log format, so without one an old format means nothing.
+    yield from _checks.versions(health.answers, reports if leader else ())
     if reports:
-        best = next((answer for answer in answers if answer.node_id == leader), answers[0])
-        yield from _checks.clocks(best.members, min(each.max_clock_skew for each in reports))
+        limit = min(each.max_clock_skew for each in reports)
+        yield from _checks.clocks(health.best.members, limit)
     if leader in addresses and len(addresses) > 1:
         yield from _compare_states(settings, addresses, leader)
     if leader:
@@ -90,6 +91,9 @@ def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:
         fix=_checks.CERTIFICATE_FIX,
     )
     yield from _checks.disk(node_id, disk)
+    for problem in data_problems(config, node_id):
+        what, _, fix = problem.partition(": ")
+        yield Finding("data", node_id, what, Level.FAILED, fix)
 
 
 def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnostics | None]:
