@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from tocsin._items import items
 from tocsin.calendar import OnExcluded, WideChangeProgress
 from tocsin.schedule import Schedule
 
@@ -299,8 +300,8 @@ class Notify:
     jobs: Sequence[str] = ()
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "events", tuple(EventKind(each) for each in self.events))
-        object.__setattr__(self, "jobs", tuple(self.jobs))
+        object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
+        object.__setattr__(self, "jobs", items(self.jobs))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -478,7 +479,7 @@ class Job:
         object.__setattr__(self, "overlap_policy", OverlapPolicy(self.overlap_policy))
         object.__setattr__(self, "misfire_policy", MisfirePolicy(self.misfire_policy))
         object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))
-        after = tuple(After(each) if isinstance(each, str) else each for each in self.after)
+        after = tuple(After(each) if isinstance(each, str) else each for each in items(self.after))
         object.__setattr__(self, "after", after)
 
     @staticmethod
@@ -615,7 +616,8 @@ class Run:
             bound above that.
         next_attempt_time: In RETRY_WAIT, the earliest time of the next attempt.
         cancel_requested: It will end as CANCELLED unless its attempt succeeds.
-        job_version: The etag of the job definition that it executes.
+        job_version: The etag that the job had when the run took its definition. Pausing and
+            resuming also change the etag, so several versions can have the same definition.
         handler: The name of the code that a worker runs.
         queue: The run's queue.
         create_time: When it was created.

@@ -21,6 +21,7 @@ from tocsin._convert.common import (
     wire_duration,
 )
 from tocsin._convert.run import status_reason
+from tocsin._items import items
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
@@ -97,7 +98,7 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
     if job.labels:
         message.labels.update(job.labels)
     if job.exclusions:
-        message.exclusions.extend(job.exclusions)
+        message.exclusions.extend(items(job.exclusions))
     if job.notify is not None:
         message.notify.SetInParent()
         message.notify.jobs.extend(job.notify.jobs)
@@ -296,10 +297,12 @@ def from_schedule(message: job_pb2.Schedule) -> Schedule:
 
 
 def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:
+    if not isinstance(policy, RetryPolicy):
+        raise TypeError(f"retry_policy: got {type(policy).__name__}, expected a RetryPolicy")
     message = job_pb2.RetryPolicy(
         max_attempts=policy.max_attempts,
         backoff_multiplier=policy.backoff_multiplier,
-        non_retryable_errors=policy.non_retryable_errors,
+        non_retryable_errors=items(policy.non_retryable_errors),
     )
     if policy.initial_backoff is not None:
         message.initial_backoff.CopyFrom(wire_duration(policy.initial_backoff))

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Any, Unpack
 
 from tocsin import _convert
+from tocsin._items import items
 from tocsin._tracing import propagation
 from tocsin._transport.retry import new_request_id
 from tocsin.calendar import OnExcluded
@@ -424,7 +425,7 @@ class JobCalls(RunCalls):
             >>> [each.reason for each in runs.refused]
             ['JOB_NOT_FOUND']
         """
-        wanted = [Trigger(each) if isinstance(each, str) else each for each in triggers]
+        wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
             return await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
@@ -462,7 +463,7 @@ class JobCalls(RunCalls):
         """
         request = job_pb2.PreviewFireTimesRequest(
             count=count,
-            exclusions=exclusions,
+            exclusions=items(exclusions),
             on_excluded=_convert.to_on_excluded(OnExcluded(on_excluded)),
             name=job,
         )

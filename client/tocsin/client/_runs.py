@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any
 
 from tocsin import _convert
+from tocsin._items import items
 from tocsin._transport.retry import new_request_id
 from tocsin.client import _waiting
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
@@ -231,7 +232,7 @@ class RunCalls(ServiceCalls):
             CANCELLED
         """
         request = run_pb2.CancelRunsRequest(
-            names=names, reason=reason, request_id=request_id or new_request_id()
+            names=items(names), reason=reason, request_id=request_id or new_request_id()
         )
         response = await self._pool.call(lambda s: s.runs.CancelRuns, request, within=self.timeout)
         return _convert.from_item_results(response.results)
@@ -261,7 +262,7 @@ class RunCalls(ServiceCalls):
             ['RUN_SUCCEEDED']
         """
         request = run_pb2.RetryRunsRequest(
-            names=names,
+            names=items(names),
             current_definition=current_definition,
             request_id=request_id or new_request_id(),
         )
