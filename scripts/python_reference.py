@@ -109,6 +109,7 @@ def entries(section: str) -> list[tuple[list[str], str]]:
 def short(annotation: object) -> str:
     """An annotation or default value, without module names."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+    text = re.sub(r"^\*<class '(.+)'>$", r"Unpack[\1]", text)  # Python 3.11's repr of Unpack
     return re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Za-z])", "", text)
 
 
@@ -166,6 +167,8 @@ class Page:
             yield f"## {title}"
             for module in modules:
                 if module not in PARTLY_PUBLIC and not re.search(r"\b_", module):
+                    if module != modules[0]:  # or its text would continue the previous entry
+                        yield f"### Module `tocsin.{module}`"
                     yield self.prose(parse(importlib.import_module(f"tocsin.{module}"))[""])
                 values = exports(module)
                 if constants := [name for name in values if name not in self.headings]:
