@@ -12,7 +12,14 @@ from typing import Any
 PAGE = Path("docs/reference/performance.md")
 BEGIN, END = "<!-- figures: scripts/write_drill_figures.py -->\n", "<!-- end of figures -->\n"
 # The gaps of the other faults are mostly the length of the fault, which the scenario chooses.
-FAULTS = ("leader killed", "leader cut off", "leader frozen", "node killed", "two killed", "restart")
+FAULTS = (
+    "leader killed",
+    "leader cut off",
+    "leader frozen",
+    "node killed",
+    "two killed",
+    "restart",
+)
 
 
 def lines(found: dict[str, Any]) -> Iterator[str]:

@@ -168,8 +168,7 @@ class Ticker(LeaderLoop):
     def _room(self) -> int:
         """How many more runs may wait in the cluster; while there is no room, marks stand still.
 
-        A fire is never refused by a limit: what comes due is decided late, by the misfire and
-        overlap policies, and nothing is lost.
+        What comes due meanwhile is decided late, by the misfire and overlap policies.
         """
         state = self._replica.state
         room = capacity.firing_room(state) - len(self._in_flight)
