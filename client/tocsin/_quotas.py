@@ -50,5 +50,8 @@ def parse_bytes(text: str) -> int:
     """Reads a byte quota: a number, or a size with a unit. Raises ValueError."""
     size = sizes.size_bytes(f"{text}B" if text.isdigit() else text)
     if size is None or size > BYTES_MAX:
-        raise ValueError(f"got {shown(text)}, expected a size such as 64MiB, at most 1024GiB")
+        raise ValueError(
+            f"got {shown(text)}, expected a size such as 64MiB: "
+            "a whole number of B, KiB, MiB or GiB, at most 1024GiB"
+        )
     return size

@@ -161,3 +161,16 @@ def test_a_restarted_node_counts_pending_runs_alike(seed):
         entry = [command() for _ in range(3)]
         restarted.state = restore(snapshot(restarted.state))
         assert steady.apply(*entry) == restarted.apply(*entry)
+
+
+def test_a_replacement_reports_what_it_removes():
+    m = secured()
+    old = NamespacePolicy("a", ("q", "r"), ("s3/",), max_jobs=9, max_fences=3, max_priority=0)
+    m.apply(c.UseSchema(6))
+    m.done(c.ApplyAccess(m.request(), (Principal("bob", ("backup", "monitor")),), (old,)))
+    new = NamespacePolicy("a", ("r",), max_jobs=5)
+    assert m.done(c.ApplyAccess(m.request(), (Principal("bob", ("monitor",)),), (new,))) == (
+        "namespace a: queues r; at most 5 jobs; "
+        "removed: queue q, fence prefix s3/, max_fences, max_priority",
+        "principal bob: roles monitor; removed: backup",
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from datetime import UTC
 from typing import Any
@@ -20,7 +20,9 @@ from tocsin.access import AccessPolicy, NamespacePolicy, Principal, Token
 _SECRET = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
 
 
-def read_access(text: str, source: str) -> AccessPolicy:
+def read_access(
+    text: str, source: str, warn: Callable[[str], None] = lambda warning: None
+) -> AccessPolicy:
     """Parses an access file. Raises SpecError with everything that is wrong in it."""
     if _SECRET.search(text):
         raise SpecError(f"{source} contains a token; an access file holds only their hashes")
@@ -29,8 +31,9 @@ def read_access(text: str, source: str) -> AccessPolicy:
     if tree is None and not faults:
         faults.append(Fault("", "got nothing, expected namespaces or principals"))
     top = _mapping(tree, "", faults, ("namespaces", "principals"))
+    warnings: list[Fault] = []
     namespaces = [
-        _namespace(name, value, faults)
+        _namespace(name, value, faults, warnings)
         for name, value in _mapping(top.get("namespaces"), "namespaces", faults).items()
     ]
     principals: list[Principal] = []
@@ -44,6 +47,8 @@ def read_access(text: str, source: str) -> AccessPolicy:
             tokens.append(_token(name, item, join(path, number), faults))
     if faults:
         raise SpecError(f"{source}: {parsed.errors()}")
+    for warning in warnings:
+        warn(f"{source}: {warning}")
     return AccessPolicy(tuple(principals), tuple(namespaces), tuple(tokens))
 
 
@@ -69,16 +74,24 @@ def access_document(policy: AccessPolicy) -> dict[str, Any]:
     return {"namespaces": namespaces} | ({"principals": principals} if principals else {})
 
 
-def _namespace(name: str, value: Tree, faults: list[Fault]) -> NamespacePolicy:
+def _namespace(
+    name: str, value: Tree, faults: list[Fault], warnings: list[Fault]
+) -> NamespacePolicy:
     path = join("namespaces", name)
     keys = ("queues", "fence_prefixes", *(quota.field for quota in QUOTAS), "max_priority")
     fields = _mapping(value, path, faults, keys)
+    quotas = {quota.field: _quota(fields, quota, path, faults) for quota in QUOTAS}
+    warnings += (
+        Fault(join(path, key), "0 means no quota, so it rejects nothing; the lowest quota is 1")
+        for key, most in quotas.items()
+        if key in fields and not most
+    )
     return NamespacePolicy(
         name,
         _texts(fields, "queues", path, faults),
         _texts(fields, "fence_prefixes", path, faults),
         max_priority=_number(fields, "max_priority", PRIORITY_MAX, path, faults),
-        **{quota.field: _quota(fields, quota, path, faults) for quota in QUOTAS},
+        **quotas,
     )
 
 

@@ -160,7 +160,8 @@ def grant(settings: Settings, /, *, namespace: str, **fields: Any) -> None:
 def apply(settings: Settings, /, *, file: str, prune: bool, dry_run: bool) -> None:
     """Replace the namespace policies and principals in a file, and add its tokens.
 
-    The file is applied completely or not at all. A revoked token stays revoked.
+    A grant, quota or role that a listed namespace or principal omits is removed. The file is
+    applied completely or not at all. A revoked token stays revoked.
 
     \b
     Examples:
@@ -168,7 +169,9 @@ def apply(settings: Settings, /, *, file: str, prune: bool, dry_run: bool) -> No
       tocsin access apply -f access.yaml --prune --dry-run
     """
     try:
-        policy = read_access(read_text(file), file)
+        policy = read_access(
+            read_text(file), file, lambda text: _output.note(f"warning: {_output.safe(text)}")
+        )
     except SpecError as error:
         raise BadInput(_output.safe(str(error))) from error
     with settings.client() as client:

@@ -89,7 +89,8 @@ def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]
         if command.merge:
             new = _merged(old, wanted)
         if new != old:
-            yield Change(f"namespace {new.name}: {'; '.join(_settings(new))}", new)
+            text = f"namespace {new.name}: {'; '.join(_settings(new))}"
+            yield Change(text + _removal_note(_removed_settings(old, new)), new)
     if command.prune:
         for name in sorted(access.namespaces.keys() - {each.name for each in command.namespaces}):
             yield Change(f"namespace {name}: policy removed", access.namespaces[name], removed=True)
@@ -118,13 +119,31 @@ def _settings(policy: NamespacePolicy) -> Iterator[str]:
         yield f"priority at most {policy.max_priority}"
 
 
+def _removed_settings(old: NamespacePolicy, new: NamespacePolicy) -> list[str]:
+    removed = [f"queue {each}" for each in old.queues if each not in new.queues]
+    removed += [
+        f"fence prefix {each}" for each in old.fence_prefixes if each not in new.fence_prefixes
+    ]
+    quotas = (each.quota for each in shares.RESOURCES if each.quota)
+    removed += [quota for quota in quotas if getattr(old, quota) and not getattr(new, quota)]
+    if old.max_priority is not None and new.max_priority is None:
+        removed.append("max_priority")
+    return removed
+
+
+def _removal_note(removed: list[str]) -> str:
+    return f"; removed: {_listed(removed)}" if removed else ""
+
+
 def _principal_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
     for wanted in command.principals:
         old, new = access.principals.get(wanted.name), wanted
         if command.merge and old is not None:
             new = Principal(old.name, _union(old.roles, new.roles))
         if new != old:
-            yield Change(f"principal {new.name}: roles {_listed(new.roles)}", new)
+            removed = [role for role in (old.roles if old else ()) if role not in new.roles]
+            text = f"principal {new.name}: roles {_listed(new.roles)}"
+            yield Change(text + _removal_note(removed), new)
     if command.prune:
         for name in sorted(access.principals.keys() - {each.name for each in command.principals}):
             yield Change(f"principal {name}: removed", access.principals[name], removed=True)
@@ -226,5 +245,5 @@ def _union(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted({*first, *second}))
 
 
-def _listed(names: tuple[str, ...]) -> str:
+def _listed(names: Collection[str]) -> str:
     return ", ".join(names) or "none"
