@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from tocsin import types
+from tocsin.access import Identity, NamespacePolicy, Principal
 from tocsin.calendar import (
     Calendar,
     CalendarApplied,
@@ -169,6 +170,7 @@ class FakeClient:
         default_factory=lambda: {f"n{i}": f"127.0.0.1:71{i}2" for i in (1, 2, 3)}
     )
     queues: dict[str, Queue] = field(default_factory=dict)
+    policies: tuple[NamespacePolicy, ...] = ()  # of the caller's own namespaces
     matching: int = 0  # runs that any filter matches
     tzdata: types.TzdataStatus | None = None
     tzdata_after: types.TzdataStatus | None = None  # from the second look on
@@ -349,6 +351,10 @@ class FakeClient:
     def get_queue(self, name: str, kind: QueueKind, *, stale_ok: bool = False) -> Queue:
         self._note("get_queue", name, kind, stale_ok=stale_ok)
         return self.queues.get(name, Queue(name=name, kind=kind))
+
+    def whoami(self) -> Identity:
+        self._note("whoami")
+        return Identity(Principal("ann"), "t", None, self.policies, 1)
 
     def set_queue(self, queue: Queue, *, validate_only: bool = False) -> Queue:
         self._note("set_queue", queue, validate_only=validate_only)

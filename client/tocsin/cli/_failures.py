@@ -49,6 +49,10 @@ _HINTS_BY_REASON = {
     "WORKER_NOT_FOUND": "tocsin worker list shows the connected workers",
     "WORKER_SILENT": "tocsin worker list shows its last heartbeat",
 }
+_FULL_LIMIT_HINT = (
+    "nothing was written: tocsin namespace usage shows the quotas and limits; "
+    "reduce the usage, or ask an admin to raise them"
+)
 
 
 def explained(error: Exception) -> tuple[str, str, int]:
@@ -60,6 +64,8 @@ def explained(error: Exception) -> tuple[str, str, int]:
         if isinstance(error, errors.AlreadyExists):
             message = message.partition("; ")[0]  # the rest says what the hint says, to programs
         hint = _HINTS_BY_REASON.get(error.reason) or error.hint or _first(_HINTS, error, "")
+        if error.reason == "QUOTA_EXCEEDED" and "limit" in error.metadata:
+            hint = error.hint or _FULL_LIMIT_HINT
         return _one_line(message), _one_line(hint), _first(_EXIT_CODES, error, 1)
     if isinstance(error, errors.TocsinError):
         return _one_line(str(error)), _first(_HINTS, error, ""), _first(_EXIT_CODES, error, 1)

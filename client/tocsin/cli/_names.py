@@ -8,11 +8,13 @@ look like good news.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import click
 
-from tocsin.errors import NotAllowed, NotFound
+from tocsin.errors import ApiError, NotAllowed, NotFound
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -79,12 +81,33 @@ def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
     Raises:
         NotFound: there is no such job, or the namespace has neither jobs nor runs.
     """
-    if not parent or next(iter(client.list_runs(parent, stale_ok=stale)), None) is not None:
-        return
-    if "/" in parent:
-        client.get_job(parent, stale_ok=stale)
-    else:
-        check_namespace(client, parent, stale=stale)
+    with suggesting_namespace(client, parent, stale=stale):
+        if not parent or next(iter(client.list_runs(parent, stale_ok=stale)), None) is not None:
+            return
+        if "/" in parent:
+            client.get_job(parent, stale_ok=stale)
+        else:
+            check_namespace(client, parent, stale=stale)
+
+
+@contextmanager
+def suggesting_namespace(client: Client, parent: str, *, stale: bool = False) -> Iterator[None]:
+    """Extends an error about the job `default/NAME` if the caller can see a namespace NAME."""
+    try:
+        yield
+    except (NotAllowed, NotFound) as error:
+        name = parent.removeprefix("default/")
+        if name != parent and _has_jobs(client, name, stale=stale):
+            error.message += f"; for the namespace, write {name}/"
+        raise
+
+
+def _has_jobs(client: Client, namespace: str, *, stale: bool) -> bool:
+    try:
+        check_namespace(client, namespace, stale=stale)
+    except ApiError:
+        return False
+    return True
 
 
 def check_namespace(client: Client, namespace: str, *, stale: bool = False) -> None:

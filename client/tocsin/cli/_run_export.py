@@ -22,7 +22,7 @@ CURSOR_BYTES_MAX = 4_096
 
 _GAP = (
     "gap: some runs may have been evicted before they were exported; export more often, or raise "
-    "keep_runs or limits.runs_per_job"
+    "keep_runs, limits.runs_per_job or limits.finished_runs"
 )
 
 

@@ -47,7 +47,7 @@ def usage(settings: Settings, /, *, name: str | None, limit: int, stale: bool) -
     """
     with settings.client() as client:
         if name is not None:
-            one = client.get_usage(name, stale_ok=stale)
+            one = client.get_usage(name.removesuffix("/"), stale_ok=stale)
             _output.show_object(
                 settings, lambda: as_json(one), name=one.name, text=lambda: _print_usage(one)
             )

@@ -277,7 +277,7 @@ def _print_nodes(health: Health) -> None:
                 str(status.commit_index),
                 str(status.applied_index),
                 "-" if lag < 0 and health.is_stuck(node.id) else str(max(0, lag)),
-                str(status.process_id),
+                str(status.process_id or "-"),
                 node.api_address,
                 status.version,
                 _skew_words(member),

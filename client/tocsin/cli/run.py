@@ -16,7 +16,14 @@ import click
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_exists, is_job, may_be_job, parent_of, resolve_run
+from tocsin.cli._names import (
+    check_exists,
+    is_job,
+    may_be_job,
+    parent_of,
+    resolve_run,
+    suggesting_namespace,
+)
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import (
     Settings,
@@ -106,8 +113,9 @@ def list_(
     ).strip()
     with settings.client() as client:
         parent = parent_of(job)
-        found = client.list_runs(parent=parent, filter=wanted, stale_ok=stale)
-        runs = list(islice(found, limit + 1) if limit else found)
+        with suggesting_namespace(client, parent, stale=stale):
+            found = client.list_runs(parent=parent, filter=wanted, stale_ok=stale)
+            runs = list(islice(found, limit + 1) if limit else found)
         if not runs:
             check_exists(client, parent, stale=stale)
     if limit and len(runs) > limit:

@@ -76,7 +76,9 @@ def _decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | No
         watermark, name = position[1].split(" ")
         cursor = Cursor(position[0], name, int(watermark))
     except (RequestError, ValueError):
-        raise _invalid("not a cursor of this export; use the same parent and filter") from None
+        raise _invalid(
+            "not a cursor of this export; resume with the same job or namespace and the same filter"
+        ) from None
     if not 0 <= cursor.end_index <= state.index + 1:
         raise _invalid("it is ahead of this cluster's log, so it belongs to another cluster")
     return cursor

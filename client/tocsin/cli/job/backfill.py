@@ -128,7 +128,8 @@ def _show(settings: Settings, found: Backfill, words: str) -> None:
 
 
 def _words(found: Backfill) -> str:
-    done = f"{found.done_count} of {_times(found.total_count)} have runs"
+    have = "has a run" if found.total_count == 1 else "have runs"
+    done = f"{found.done_count} of {_times(found.total_count)} {have}"
     if found.cancelled:
         done += ", cancelled"
     elif found.end_time is None:

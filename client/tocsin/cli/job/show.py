@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 import click
 
@@ -26,10 +27,14 @@ from tocsin.cli.job._summary import (
     shown_schedule,
     shown_schedules,
 )
+from tocsin.errors import ApiError
 from tocsin.types import (
     Job,
     RetryPolicy,
 )
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
@@ -111,12 +116,31 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
     """
     with settings.client() as client:
         found = client.get_job(name, stale_ok=stale)
-    _output.show_object(
-        settings, lambda: as_json(found), name=found.name, text=lambda: _print_job(found)
-    )
+        _output.show_object(
+            settings,
+            lambda: as_json(found),
+            name=found.name,
+            text=lambda: _print_job(found, None if stale else _priority_cap(client, found)),
+        )
 
 
-def _print_job(job: Job) -> None:
+def _priority_cap(client: Client, job: Job) -> int | None:
+    """The priority cap of the job's namespace, if one of the caller's roles names the namespace."""
+    try:
+        caps = {each.name: each.max_priority for each in client.whoami().namespaces}
+    except ApiError:  # The job is still worth showing.
+        return None
+    return caps.get(job.name.partition("/")[0])
+
+
+def _shown_priority(priority: int | None, cap: int | None) -> str:
+    if priority is None:
+        return "-"
+    is_capped = cap is not None and cap < priority
+    return f"{priority} (capped at {cap} in this namespace)" if is_capped else str(priority)
+
+
+def _print_job(job: Job, priority_cap: int | None) -> None:
     misfire = f"{job.misfire_policy.lower()}, grace {shown_duration(job.misfire_grace)}"
     _output.fields(
         [
@@ -139,7 +163,7 @@ def _print_job(job: Job) -> None:
             ("handler", job.handler),
             ("payload", _shown_payload(job)),
             ("queue", job.queue),
-            ("priority", "-" if job.priority is None else str(job.priority)),
+            ("priority", _shown_priority(job.priority, priority_cap)),
             ("overlap", job.overlap_policy.lower()),
             ("misfire", misfire),
             ("retry", _shown_retry(job.retry_policy or RetryPolicy())),
