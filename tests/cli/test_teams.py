@@ -8,6 +8,7 @@ import pytest
 from tests.support.cli import make_job, make_status
 from tocsin.access import NamespacePolicy
 from tocsin.errors import ApiError, NotAllowed, Overloaded
+from tocsin.types import WideChange
 
 
 @pytest.mark.parametrize("setting", ["max_jobs: 0", "max_payload_bytes: 0MiB"])
@@ -68,6 +69,13 @@ def test_a_hidden_process_id_is_not_shown_as_zero(tocsin, client):
     for node in client.nodes:
         client.statuses[node] = replace(make_status(node, "n1"), process_id=0)
     assert " - 127.0.0.1:7112" in _single_spaced(tocsin("cluster", "status").stdout)
+
+
+def test_a_retry_by_filter_fails_when_runs_are_refused(tocsin, client):
+    client.retry_matching = lambda *_, **options: WideChange(matched_count=3, changed_count=1)
+    result = tocsin("run", "retry", "--filter", "state=FAILED", "--yes")
+    assert (result.exit_code, result.stdout) == (4, "requeued 1 run, 2 refused\n")
+    assert "too many runs are pending" in result.stderr
 
 
 def _raising(error):

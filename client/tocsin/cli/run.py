@@ -444,7 +444,7 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
       tocsin run retry --filter state=FAILED --job billing/report --yes
     """
     if _by_filter(names, wide["filter_"], wide["job"]):
-        _sweep(
+        refused = _sweep(
             settings,
             lambda client, **options: client.retry_matching(
                 wide["filter_"],
@@ -458,6 +458,12 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
             dry_run=wide["dry_run"],
             yes=wide["yes"],
         )
+        if refused:
+            _output.note(
+                "hint: usually too many runs are pending; check tocsin namespace usage, "
+                "and repeat the command when there is room"
+            )
+            ctx.exit(4)
         return
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
@@ -493,8 +499,11 @@ def _sweep(
     done: str,
     dry_run: bool,
     yes: bool,
-) -> None:
-    """Counts what would be changed, asks if there is more than one, and changes it."""
+) -> int:
+    """Changes the matching runs, after confirmation if there are several.
+
+    Returns the number of runs that were refused.
+    """
 
     def show(result: WideChange, text: str) -> None:
         data: dict[str, Any] = {
@@ -520,10 +529,10 @@ def _sweep(
                 check_exists(client, parent)
             if dry_run:
                 show(found, f"would {verb} {_runs(found.matched_count)}")
-                return
+                return 0
             if not found.matched_count:
                 show(found, f"{done} {_runs(0)}")
-                return
+                return 0
             if found.matched_count > 1:
                 _output.confirm(f"{verb} {_runs(found.matched_count)}?")
         result = change(
@@ -533,6 +542,7 @@ def _sweep(
             check_exists(client, parent)
     left = result.matched_count - result.changed_count
     show(result, f"{done} {_runs(result.changed_count)}" + (f", {left} refused" if left else ""))
+    return left
 
 
 def _tell_jobs(found: WideChange) -> None:
