@@ -5,7 +5,8 @@ from tocsin_node.core.store.counters import LeaseCounters
 
 
 def test_unused_counters_do_not_accumulate_and_used_ones_stay():
-    counters = LeaseCounters(ScopeKind.KEY, {})
+    removed = []
+    counters = LeaseCounters(ScopeKind.KEY, {}, removed.append)
     for number in range(10):
         counters[f"busy{number}"].held = 1
     for number in range(1_000):
@@ -14,3 +15,4 @@ def test_unused_counters_do_not_accumulate_and_used_ones_stay():
         counters[f"brief{number}"].held -= 1
         assert len(counters) <= 22
     assert sum(counter.held for counter in counters.values()) == 10
+    assert len(removed) + len(counters) == 1_010

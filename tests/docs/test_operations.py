@@ -29,8 +29,8 @@ def cluster(tmp_path_factory):
     try:
         cluster.follow("deploy.md", "scp -r")
         for node in HOSTS:
-            with (cluster.home(node) / "cluster.yaml").open("a") as file:
-                file.write("limits: {runs_per_job: 10000}\n")
+            file = cluster.home(node) / "cluster.yaml"
+            file.write_text(re.sub(r"runs_per_job: \d+", "runs_per_job: 10000", file.read_text()))
         cluster.start()
         scratch.credentials = cluster.admin_file
         roles = "--role worker:default --role operator:default"

@@ -17,6 +17,9 @@ from tocsin_node.core.snapshot import capture
 from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.ports import free_ports
+from tocsin_node.service._pages import Slices
+from tocsin_node.service.usage.metrics import UsageMetrics
+from tocsin_node.service.usage.service import UsageService
 
 
 def metrics(node: Node, address: str = "127.0.0.1:1") -> Metrics:
@@ -156,7 +159,10 @@ async def test_gauges_are_served_under_metrics(
 @virtual
 async def test_what_the_pages_name_is_measured() -> None:
     async with Node() as node:
-        families = metrics(node).registry.collect()
+        slices = Slices(node.replica.clock)
+        usage = UsageMetrics(UsageService(node.replica, slices), slices)
+        families = [*metrics(node).registry.collect(), *await usage.of_queues()]
+        families += await usage.of_namespaces()
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
     for page in ("operations/monitoring", "guide/notifications"):
         text = (ROOT / "docs" / f"{page}.md").read_text()

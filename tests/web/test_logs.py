@@ -91,6 +91,7 @@ async def test_events_keep_characters_whole_and_resume(site):
 async def test_a_stale_attempt_cannot_overwrite_its_successor(site):
     await site.session.report(items=[{"lease": site.lease, "error": {"message": "boom"}}])
     assert [(c.data, c.excerpt) async for c in site.client.read_log(RUN)] == [(b"boom", True)]
+    site.session = await site.worker.work("red")  # the first one may have been silent too long
     await site.client.retry_runs([RUN])
     successor = await site.session.lease()
     await site.session.send(heartbeat={"seq": 2, "items": [{"lease": successor}]})

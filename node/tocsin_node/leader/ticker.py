@@ -113,7 +113,10 @@ class Ticker(LeaderLoop):
         if self._loop is not None and (changes.jobs or (self._full and changes.runs)):
             if changes.state.alerts.unplannable:
                 self._clear_alerts(changes)
-            self._enqueue(filterfalse(self._in_flight.__contains__, changes.jobs))
+            if changes.restored:
+                self._forget_order()
+            else:
+                self._enqueue(filterfalse(self._in_flight.__contains__, changes.jobs))
             self._wake.set()
 
     def _enqueue(self, names: Iterable[str]) -> None:
