@@ -70,6 +70,7 @@ async def test_teams_in_trouble_come_first(teams, page, inspect, click):
     await inspect("usage")
     await click("Next page", "link")
     await expect(rows).to_have_count(1)
+    await page.wait_for_load_state()  # the shortcut needs the page's script
     await page.keyboard.type("/bill")
     await expect(rows).to_contain_text(["billing"])
     await click("billing", "link")

@@ -50,13 +50,16 @@ def test_a_cluster_forms_despite_awkward_names_and_mixed_ip_versions(network):
     for number, (host, text) in enumerate(names.items(), 1):
         network.copy(client.home / f"prod/n{number}", f"{host.name}:tocsin")
         (host.home / "hosts").write_text(text)
-        start_node(host, f"n{number}")
 
-    until("n2 reaches n1", lambda: "connected to node n1" in b.log.read_text())
+    # Once a cluster has formed, n1 would also dial n3. Without n2 it cannot form.
+    start_node(a, "n1")
+    start_node(c, "n3")
     until("n3 warns", lambda: "n1 at a.example:7101: cannot resolve" in c.log.read_text())
     until("n1 warns", lambda: "n3 at c.example:7101: its port accepts" in a.log.read_text())
     (c.home / "hosts").write_text(f"{a.address} a.example\n")
     until("n3 reaches n1", lambda: "connected to node n1" in c.log.read_text())
+    start_node(b, "n2")
+    until("n2 reaches n1", lambda: "connected to node n1" in b.log.read_text())
     assert healthy_leader(client) in ("n1", "n2", "n3")
 
 

@@ -75,7 +75,8 @@ async def test_many_runs_are_given_out_in_their_order() -> None:
         worker = node.worker(slots=AHEAD_MAX + 1)
         await worker.greet()
         for number in range(AHEAD_MAX + 1):
-            await node.create(f"default/{number}", every_s=10, priority=number % 10)
+            # Each is the first job of its namespace, so they do not fire in order of priority.
+            await node.create(f"team{number}/job", every_s=10, priority=number % 10)
         taken = await worker.take_runs(AHEAD_MAX + 1)
         priorities = [node.state.template_of(node.run(name)).priority for name in taken]
         assert priorities == sorted(priorities, reverse=True)
@@ -139,3 +140,22 @@ async def test_a_start_deadline_or_a_key_with_room_does_not_cost_a_second_entry(
         assert len(await worker.take_runs(3)) == 3
         await asyncio.sleep(1)
         assert worker.silent()
+
+
+@virtual
+async def test_a_run_that_is_made_after_its_grant_was_refused_is_given_out_without_an_error() -> (
+    None
+):
+    async with Node() as node:
+        worker = node.worker()
+        await worker.greet()
+        job, late = await node.create(), trigger(node)
+        delete = c.DeleteJob(node.request(), JOB, 0, cancel_active=False)
+        create = c.CreateJob(
+            node.request(), JOB, job.spec, (), c.Plan(job.mark_time_ms, None, None)
+        )
+        (_, refused), (_, made) = await together(
+            execute(node, delete, late), node.replica.execute_many([create, late])
+        )
+        assert isinstance(refused, Rejected)
+        assert await worker.take_runs(1) == [made.value.name]

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.support.leader import JOB, Node, WorkerStream, until, virtual
+from tests.support.leader import JOB, Node, WorkerStream, together, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, RetryPolicy, RunState
@@ -56,13 +56,22 @@ async def test_a_credit_is_answered_with_a_confirmation_and_the_attempt_then_cou
 @virtual
 async def test_an_assignment_that_is_being_released_is_not_confirmed(applied) -> None:
     async with Node() as node:
-        worker, (lease,) = await assigned(node)
+        worker, other = node.worker(slots=1), node.worker(worker_id="w2", slots=1)
+        worker.hello.reads_confirmations = True
+        await together(worker.greet(), other.greet())
+        for name in "ab":
+            await node.create(f"default/{name}", every_s=10)
+        ((item,), (shared,)) = await together(worker.take(), other.take())
+        assert item.lease.fencing_token == shared.lease.fencing_token
+        worker.fall_silent()
         if not applied:
             node.engine.open.clear()
-        await until(lambda: any(isinstance(one[0], c.Release) for one in node.engine.arrived))
+        while not any(isinstance(one[0], c.Release) for one in node.engine.arrived):
+            other.beat()  # which keeps the leader waiting for the rest of this grant
+            await asyncio.sleep(0.1)
         worker.credit(0)
-        ack = await worker.heartbeat(lease)  # it would fail on a confirmation before it
-        assert list(ack.lost) == [lease]
+        ack = await worker.heartbeat(item.lease)  # it would fail on a confirmation before it
+        assert list(ack.lost) == [item.lease]
         node.engine.open.set()
 
 

@@ -46,6 +46,7 @@ class Results(Record, frozen=True):
         end = start if self.get(time_ms) is None else start + _WIDTH
         new = b""
         if result is not None:
+            assert result in _STATES, f"a run that is {result} has no result"
             new = (time_ms << 2 | _STATES.index(result)).to_bytes(_WIDTH, "big", signed=True)
         packed, floor_ms = self.packed[:start] + new + self.packed[end:], self.floor_ms
         if len(packed) > RESULTS_MAX * _WIDTH:

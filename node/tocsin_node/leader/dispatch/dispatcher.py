@@ -37,6 +37,15 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
 AHEAD_MAX = 50  # jobs that fire together, up to which their runs are granted in the same entry
 AGAIN_MS = 100  # before a run is tried again whose grant was refused though it looked ready
+# Why a grant can be refused although its run is ready afterwards. In the last two cases, a later
+# entry has created or retried it.
+_PASSING = (
+    Reason.BLOCKED,
+    Reason.NOT_DUE,
+    Reason.DEADLINE_PASSED,
+    Reason.RUN_NOT_FOUND,
+    Reason.NOT_READY,
+)
 
 log = logging.getLogger(__name__)
 
@@ -278,7 +287,7 @@ class Dispatcher(LeaderLoop):
     def _refused(self, name: str, rejected: Rejected) -> None:
         if self._placement.place_of(name) is not READY:
             return  # blocked, later or gone: the state says why
-        if rejected.reason not in (Reason.BLOCKED, Reason.NOT_DUE, Reason.DEADLINE_PASSED):
+        if rejected.reason not in _PASSING:
             log.error("granting %s was refused: %s", name, rejected.message)
         retry_ms = self._replica.clock.now_ms() + AGAIN_MS
         self._placement.place((self._replica.state.runs[name],), not_before_ms=retry_ms)
