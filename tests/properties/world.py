@@ -649,7 +649,7 @@ class World:
 
     def check_deadline(self, before: Run, after: Run) -> None:
         """A run that never started starts by its deadline, or is ended after it."""
-        deadline_ms = self.state.spec_of(before).start_deadline_ms
+        deadline_ms = before.template.start_deadline_ms  # a retry may have dropped its version
         if deadline_ms is None or before.last_token or before.hand_retry_count:
             assert after.reason != LAPSED or before.reason == LAPSED
             return
