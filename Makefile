@@ -136,12 +136,14 @@ clean: ## remove what make made: environments, caches, build output
 	rm -rf .venv .tools build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis
 	find client node tests bench scripts -name __pycache__ -prune -exec rm -rf {} +
 
-# The lock has the build tool too, so building needs nothing that is not locked.
+# The lock has the build tool too, so building needs nothing that is not locked. The source is compiled
+# because tests start hundreds of processes, which may be set not to write bytecode.
 .venv/.installed: requirements.lock pyproject.toml
 	$(PYTHON) -m venv .venv
 	$(BIN)/python $(PIP_INSTALL) -r requirements.lock
 	$(BIN)/python $(PIP_INSTALL) --no-build-isolation --editable .
 	$(BIN)/python -m pip check --quiet
+	$(BIN)/python -m compileall -q client node
 	@touch $@
 
 # For the client in another language; without npm its test is skipped, and says so.
