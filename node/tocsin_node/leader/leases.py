@@ -228,11 +228,14 @@ class Leases(LeaderLoop):
         return instance_id not in grant.watched
 
     def is_overdue(self, run: str) -> bool:
-        """Whether a lease is unwatched or has outlived its last renewal. Changes nothing."""
-        live = self._live.get(run)
-        if live is None or live.token != self._replica.state.leases.get(run):
-            return True
-        return self._time.now_ms > live.renewed_ms + live.duration_ms or not self._agenda
+        """Whether a lease should have ended, or be watched, by now. Changes nothing."""
+        live, token = self._live.get(run), self._replica.state.leases[run]
+        if not self._agenda:
+            return True  # lease time stands still then
+        if live is not None and live.token == token:
+            return self._time.now_ms > live.renewed_ms + live.duration_ms
+        grant = self._granted.get(token)
+        return grant is None or self._time.now_ms > grant.confirm_until_ms
 
     def renew(self, named: Iterable[tuple[str, int]], instance_id: str) -> list[bool]:
         """Takes in that a worker process spoke for leases; also confirms their assignment.
