@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from tocsin import errors
+from tocsin._loading import LoadError
 from tocsin._transport.cluster_file import ClusterFileError
 
 Value = TypeVar("Value")
@@ -14,6 +15,7 @@ Value = TypeVar("Value")
 # First match wins, so subclasses come before their parents.
 _EXIT_CODES: tuple[tuple[type[Exception], int], ...] = (
     (errors.ConfigError, 2),
+    (LoadError, 2),
     (errors.InvalidArgument, 2),
     (errors.NotFound, 3),
     (errors.AlreadyExists, 4),
