@@ -383,11 +383,13 @@ async def test_a_lease_that_the_leader_ended_stops_the_handler_and_is_not_report
 ) -> None:
     node = await kit.node()
     worker = Worker([node.address], slots=2)
+    started = asyncio.Event()
     stopped: list[tocsin.ControlFlow | None] = []
 
     @worker.handler
     async def work(ctx: Context) -> None:
         try:
+            started.set()
             await asyncio.Event().wait()
         finally:
             stopped.append(ctx.stopped)
@@ -399,6 +401,7 @@ async def test_a_lease_that_the_leader_ended_stops_the_handler_and_is_not_report
     stream.confirm(9)
     lost = worker_pb2.Lease(run=RUN, attempt=1, fencing_token=9)
     await stream.credit(1, 1)
+    await kit.until(started.is_set)
     stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[lost]))
     await kit.until(lambda: stopped)
     assert isinstance(stopped[0], tocsin.LeaseLost)
@@ -409,6 +412,7 @@ async def test_a_lease_that_the_leader_ended_stops_the_handler_and_is_not_report
 async def test_a_newer_token_for_the_same_run_ends_the_older_attempt(kit: Any) -> None:
     node = await kit.node()
     worker = Worker([node.address], slots=2)
+    started: list[int] = []
     stopped: list[int] = []
 
     @worker.handler
@@ -416,6 +420,7 @@ async def test_a_newer_token_for_the_same_run_ends_the_older_attempt(kit: Any) -
         if ctx.fencing_token == 10:
             return "new"
         try:
+            started.append(ctx.fencing_token)
             await asyncio.Event().wait()
         finally:
             stopped.append(ctx.fencing_token)
@@ -426,6 +431,7 @@ async def test_a_newer_token_for_the_same_run_ends_the_older_attempt(kit: Any) -
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
     await stream.credit(1, 1)
+    await kit.until(lambda: started)
     stream.assign(kit.item(RUN, 10), seq=2)
     assert json.loads((await stream.report(RUN, 10)).result) == "new"
     await kit.until(lambda: stopped == [9])
@@ -702,6 +708,7 @@ async def test_a_drain_with_a_deadline_stops_what_still_runs_then(kit: Any) -> N
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
+    await kit.until(worker._session.running)
     await stream.credit(7, 1)
     for heard, seconds in enumerate((3_600, 7_200, 0)):  # the earliest holds; each is answered
         stream.send(drain=worker_pb2.Drain(reason="update", deadline=Duration(seconds=seconds)))
