@@ -11,6 +11,7 @@ from typing import Any
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*)*")
 _POSTGRES_DRIVERS = frozenset({"pg8000", "pgdb", "psycopg", "psycopg2"})
+_MYSQL_DRIVERS = frozenset({"MySQLdb", "mariadb", "mysql.connector", "pymysql"})
 # Key words that are valid expressions, so a database would not report the mistake.
 _VALUE_WORD = re.compile(
     r"(session_|system_)?user|current_\w+|localtime(stamp)?|true|false|null", re.IGNORECASE
@@ -31,9 +32,17 @@ class Database:
         self._paramstyle = paramstyle
         # SQLAlchemy's pool wraps the driver's connection.
         self._raw = getattr(connection, "dbapi_connection", connection)
-        modules = (kind.__module__.partition(".")[0] for kind in type(self._raw).__mro__)
+        modules = (
+            ".".join(kind.__module__.split(".")[:depth])
+            for kind in type(self._raw).__mro__
+            for depth in (1, 2)  # mysql.connector is not a top-level package
+        )
         self._driver = next((m for m in modules if hasattr(sys.modules.get(m), "paramstyle")), "")
         self.is_postgres = self._driver in _POSTGRES_DRIVERS
+        # Django's connection hides its driver, and has a `vendor` instead.
+        self.is_mysql = (
+            self._driver in _MYSQL_DRIVERS or getattr(connection, "vendor", "") == "mysql"
+        )
 
     def parameters(self) -> Parameters:
         """An empty parameter list for one statement."""
@@ -47,7 +56,8 @@ class Database:
         parts = check_name(name).split(".")
         if self.is_postgres:
             return ".".join(f'"{part.lower()}"' for part in parts)
-        if self._driver == "sqlite3":  # it reads an unknown name in double quotes as a string
+        # SQLite reads an unknown name in double quotes as a string.
+        if self.is_mysql or self._driver == "sqlite3":
             return ".".join(f"`{part}`" for part in parts)
         return name
 
@@ -63,13 +73,24 @@ class Database:
 
     def exists(self, query: str, parameters: Parameters) -> bool:
         """Whether a query returns a row, whatever the connection's row factory expects."""
+        return bool(self._read(query, parameters))
+
+    def count(self, query: str, parameters: Parameters) -> int:
+        """The result of a `SELECT COUNT(*)`."""
+        (row,) = self._read(query, parameters)
+        (count,) = row.values() if isinstance(row, Mapping) else row
+        return int(count)
+
+    def _read(self, query: str, parameters: Parameters) -> Sequence[Any]:
+        if self.is_mysql:
+            query += " FOR UPDATE"  # a plain read sees an older snapshot than a write does
         with contextlib.closing(self._connection.cursor()) as cursor:
             if self._driver == "psycopg":
                 cursor.row_factory = lambda cursor: tuple
             elif self._driver == "sqlite3":
                 cursor.row_factory = None
             cursor.execute(query, parameters.values())
-            return bool(cursor.fetchall())
+            return list(cursor.fetchall())
 
     def autocommits(self) -> bool:
         """Whether each statement commits by itself."""

@@ -117,6 +117,12 @@ class SqlFence:
         newer = self._condition(database, parameters, where, ">", token)
         if database.exists(f"SELECT DISTINCT 1 FROM {table} WHERE {newer}", parameters):  # noqa: S608 - as above
             raise _lost(token, self._table)
+        if database.is_mysql:
+            # Its count leaves out rows that already had these values. Those still match `where`.
+            parameters = database.parameters()
+            own = self._condition(database, parameters, where, "=", token)
+            query = f"SELECT COUNT(*) FROM {table} WHERE {own}"  # noqa: S608 - as above
+            changed = max(changed, database.count(query, parameters))
         if changed == 0:
             raise LookupError(f"no row of {self._table} with {dict(where)!r}")
         return changed
@@ -272,6 +278,8 @@ def _replace(target: Path, data: bytes) -> None:
 def http_headers(context: Context) -> dict[str, str]:
     """Returns HTTP headers that identify the attempt, so that a service can reject older ones.
 
+    They include `traceparent` only if the trigger or the worker is traced.
+
     Example:
         >>> headers = run_handler(http_headers, fencing_token=42).result
         >>> headers["Tocsin-Fencing-Token"], headers["Idempotency-Key"]
@@ -282,8 +290,10 @@ def http_headers(context: Context) -> dict[str, str]:
         IDEMPOTENCY_KEY_HEADER: context.idempotency_key,
         RUN_HEADER: context.run,
         ATTEMPT_HEADER: str(context.attempt),
-        TRACEPARENT_HEADER: context.traceparent,
     }
+    # An invented parent would override the receiver's own sampling decision.
+    if context.span_traceparent or context.trigger_traceparent:
+        headers[TRACEPARENT_HEADER] = context.traceparent
     if context.nominal_time is not None:
         headers[NOMINAL_TIME_HEADER] = _shown(context.nominal_time)
     if context.tracestate:

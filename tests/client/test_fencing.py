@@ -6,6 +6,7 @@ import os
 import sqlite3
 import stat
 import threading
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -175,5 +176,13 @@ def test_headers_name_the_attempt() -> None:
         "Tocsin-Run": "a/b/20270101T000000Z",
         "Tocsin-Attempt": "2",
         "Tocsin-Nominal-Time": "2027-01-01T00:00:00Z",
-        "traceparent": did.context.traceparent,
     }
+
+
+@pytest.mark.parametrize("source", ["trigger_traceparent", "span_traceparent"])
+@pytest.mark.parametrize("sampled", ["00", "01"])
+def test_headers_carry_a_real_trace_context_unchanged(source, sampled):
+    parent = f"00-{'a' * 32}-{'b' * 16}-{sampled}"
+    context = replace(run_handler(lambda ctx: None).context, tracestate="a=1", **{source: parent})
+    headers = http_headers(context)
+    assert (headers["traceparent"], headers["tracestate"]) == (parent, "a=1")

@@ -82,7 +82,7 @@ def test_a_request_says_which_attempt_makes_it(site: Site) -> None:
         "Host": site.url.removeprefix("http://"),
     }
     assert {name: headers.get(name) for name in expected} == expected
-    assert headers["traceparent"].startswith("00-")
+    assert "traceparent" not in headers
 
 
 @pytest.mark.parametrize(
