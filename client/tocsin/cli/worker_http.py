@@ -151,8 +151,10 @@ def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> 
 def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     import ssl  # noqa: PLC0415 - few commands need it
 
+    from tocsin.workers._tls import client_context  # noqa: PLC0415 - as above
+
     try:
-        context = ssl.create_default_context(cafile=ca)
+        context = client_context(ca)
     except ssl.SSLError as error:
         raise click.UsageError(f"--ca: {ca} has no certificates in PEM format: {error}") from None
     if cert is not None:

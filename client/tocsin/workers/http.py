@@ -32,6 +32,7 @@ from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
 from tocsin.workers._addresses import AddressPolicy, AddressRefused
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_transport import Proxy, Response, Transport
+from tocsin.workers._tls import client_context
 from tocsin.workers.http_payload import (
     HANDLER,
     HttpPayload,
@@ -85,7 +86,7 @@ def create_http_worker(
         secrets_dir: holds the secrets that jobs name, as `<namespace>/<name>`.
     """
     allowed = policy or AddressPolicy()
-    secure = tls or ssl.create_default_context()
+    secure = tls or client_context()
     secrets = Secrets(secrets_dir)
 
     def handle(context: Context, payload: bytes) -> dict[str, Any]:
@@ -151,9 +152,7 @@ def run_http(
         body = filled(payload.body, values).encode()
     url = filled(payload.url, values, in_url=True)
     timeout_s = min(payload.timeout_s or _TIMEOUT_S_MAX, context.remaining() + _STOP_MARGIN_S)
-    transport = Transport(
-        policy or AddressPolicy(), tls or ssl.create_default_context(), proxy, timeout_s
-    )
+    transport = Transport(policy or AddressPolicy(), tls or client_context(), proxy, timeout_s)
     masker = Masker(_spellings([*mask, *secret.values()]))
     call = _Call(payload, url, masker, host_only=host_only)
     try:

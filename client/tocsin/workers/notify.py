@@ -25,6 +25,7 @@ from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations
+from tocsin.workers._tls import client_context
 from tocsin.workers.http import Proxy, merge_headers, run_http
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import HANDLER, QUEUE, NotifyPayload, NotifyPayloadError, Webhook
@@ -97,7 +98,7 @@ def create_notify_worker(
     sendable = Secrets(secrets_dir)  # without `secrets`, which must never leave this process
     destinations = None if destinations_dir is None else Destinations(destinations_dir)
     allowed = policy or AddressPolicy()
-    secure = tls or ssl.create_default_context()
+    secure = tls or client_context()
 
     def handle(context: Context, payload: bytes) -> dict[str, Any]:
         try:
