@@ -155,7 +155,7 @@ async def test_one_namespace_cannot_take_every_watch(teams, parent):
 async def test_a_quota_bounds_watches(teams):
     await teams.policy("red", ["red"], max_watches=1)
     held = [await watch(teams.red), await watch(teams.blue), await watch(teams.blue)]
-    assert "its limit of 1 watches" in (await refusal(watch(teams.red))).message
+    assert "its limit of 1 watch on" in (await refusal(watch(teams.red))).message
     for call in held:
         call.cancel()
 

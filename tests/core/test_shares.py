@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
@@ -200,6 +201,111 @@ def test_a_quota_binds_only_its_namespace(resource, monkeypatch):
     assert list(capacity.alarms(m.state)) == []
 
 
+def rewrite_one(m, resource, name, size):
+    """Changes what a job or its run holds of a resource to `size`, and returns the result."""
+    job, (run, *_) = m.state.jobs[name], m.runs(name)
+    if resource is shares.CHECKPOINTS:
+        return m.one(c.SaveCheckpoint(run.name, run.last_token, bytes([size]) * size))
+    if resource is shares.FENCES:
+        return m.one(c.AdvanceFence(run.name, run.last_token, name, 60_000 + size))
+    if resource is shares.CALENDARS:
+        version = old.version if (old := m.state.calendars.get(name)) else 0
+        return m.one(c.SetCalendar(m.request(), name, version, CalendarSpec()))
+    spec = replace(job.spec, payload=bytes([m.state.index]) * size)
+    plan = c.Plan(m.now_ms, None, None)
+    return m.one(c.UpdateJob(m.request(), name, job.uid, job.version, m.now_ms, spec, (), plan))
+
+
+@each_of(REFUSING)
+@pytest.mark.parametrize("by_quota", [False, True], ids=["limit", "quota"])
+def test_a_change_that_adds_nothing_passes_when_full(resource, by_quota, monkeypatch):
+    m = limited(resource, monkeypatch)
+    create(m, "alpha/job")
+    m.grant(m.trigger("alpha/job").name)
+    assert isinstance(rewrite_one(m, resource, "alpha/job", 3), Applied)
+    if by_quota:
+        set_policy(m, "alpha", **{resource.quota: 1})
+    for name in ("alpha",) if by_quota else ("alpha", "b", "c", "d"):
+        assert fill(m, resource, name) < LIMIT + 1
+    for size in (3, 2, 0):
+        result = rewrite_one(m, resource, "alpha/job", size)
+        assert isinstance(result, Applied), result
+    if resource.in_bytes:
+        assert rewrite_one(m, resource, "alpha/job", 2).reason is Reason.QUOTA_EXCEEDED
+
+
+def test_a_trigger_whose_run_exists_is_repeated_when_full():
+    m = machine(pending_runs=2, request_ids=1)
+    create(m, "alpha/job")
+    trigger = c.TriggerJob(replace(m.request(), sent_time_ms=0), "alpha/job", None)
+    run = m.done(trigger)
+    m.trigger("alpha/job")  # fills the limit, and evicts the first request id
+    assert m.one(trigger) == Applied(run, repeated=True)
+
+
+@each_of([shares.PENDING_RUNS, shares.PAYLOADS, shares.CHECKPOINTS, shares.FENCES])
+@pytest.mark.parametrize("by_quota", [False, True], ids=["limit", "quota"])
+def test_a_full_limit_shows_on_the_jobs_that_it_affects(resource, by_quota, monkeypatch):
+    m = limited(resource, monkeypatch)
+    own, other = (create(m, f"{name}/job").value for name in ("alpha", "bravo"))
+    for job in own, other:
+        m.grant(m.trigger(job.name).name)
+    assert capacity.job_notes(m.state, own) == []
+    if by_quota:
+        set_policy(m, "alpha", **{resource.quota: 3})
+    fill(m, resource, "alpha")
+    (note,) = capacity.job_notes(m.state, own)
+    assert (resource.quota if by_quota else f"limits.{resource.setting}") in note
+    assert capacity.job_notes(m.state, other) == []
+    if resource in (shares.CHECKPOINTS, shares.FENCES):
+        idle = create(m, "alpha/idle").value
+        assert capacity.job_notes(m.state, idle) == []
+
+
+def test_amounts_read_naturally():
+    assert [shares.WATCHES.amount(count) for count in (1, 2)] == ["1 watch", "2 watches"]
+    assert shares.DEFINITION_EVENTS.amount(2) == "2 access log events about definitions"
+    assert shares.BACKFILLS.amount(1) == "1 active backfill"
+    sizes = [shares.PAYLOADS.amount(size) for size in (1, 900, 1536, 64 << 20)]
+    assert sizes == [f"{each} of payloads" for each in ("1 byte", "900 bytes", "1.5KiB", "64MiB")]
+    m = machine()
+    m.done(c.SetByteLimits(ByteLimits(payloads=1 << 20)))
+    create(m, "alpha/a", payload=bytes(1000 << 10))
+    assert create(m, "alpha/b", payload=bytes(30 << 10)).message == (
+        "adding 30KiB would exceed limits.total_payloads (1MiB): the cluster holds 1000KiB, "
+        "and namespace alpha holds 1000KiB"
+    )
+
+
+def test_5000_namespaces_keep_working_beside_one_that_fills_the_limits():
+    count, limit = 5_000, 20_000  # the reserve of a quarter has room for one each
+    m = machine(jobs=limit, pending_runs=limit, finished_runs=count + 100, request_ids=count + 100)
+    m.done(c.SetByteLimits(ByteLimits(payloads=limit)))
+    large = [f"large/j{number}" for number in range(limit)]
+    small = [f"n{number}/job" for number in range(count)]
+    definitions = [c.encode_definition(JobSpec("h"))]
+    runs = {}
+    for names in large, small:
+        m.done(c.CreateJobs(m.request(), m.now_ms, definitions, [None], names, [0], [0], [b"x"]))
+        results = m.apply(*(c.TriggerJob(m.request(), name, None) for name in names))
+        runs.update(zip(names, (result.value.name for result in results), strict=True))
+    one_each = {name.partition("/")[0]: 1 for name in small}
+    for resource in shares.JOBS, shares.PAYLOADS, shares.PENDING_RUNS:
+        assert held(m, resource) == {"large": limit, **one_each}
+    assert create(m, "late/job").reason is Reason.QUOTA_EXCEEDED
+    assert sum("namespace large" in alarm for alarm in capacity.alarms(m.state)) == 3
+
+    for names in small, large[:500]:
+        m.apply(*(c.Grant(runs[name], "w", "w") for name in names))
+        token = m.state.index
+        m.apply(*(c.Complete(runs[name], token, AttemptOutcome.SUCCEEDED) for name in names))
+    for _ in range(50):  # one entry evicts a bounded number
+        m.apply()
+    assert held(m, shares.FINISHED_RUNS) == {"large": 100, **one_each}
+    assert one_each.items() <= held(m, shares.REQUEST_IDS).items()
+    assert m.trigger(small[-1]).state is RunState.PENDING
+
+
 def test_a_batch_of_jobs_keeps_the_payload_quota():
     m = machine()
     set_policy(m, "alpha", max_payload_bytes=5)
@@ -304,6 +410,59 @@ def test_dependent_runs_cannot_take_the_room_of_other_namespaces():
     m.done(c.CancelRuns(m.request(), tuple(m.state.pending.get("alpha/load", ())), ""))
     m.done(m.fire("alpha/extract"))
     assert m.state.jobs["alpha/extract"].run_count == LIMIT + 7, "late, but not lost"
+
+
+def run_waiting(m, job):
+    for run in list(m.state.pending.get(job, ())):
+        m.succeed(run, m.grant(run))
+
+
+@pytest.mark.parametrize("chain", [["up/a"], ["up/a", "up/b", "middle/c"]], ids=["direct", "far"])
+def test_dependants_of_another_team_do_not_lock_out_a_third(chain):
+    m = machine(pending_runs=LIMIT)
+    job = m.create("up/a", overlap=Overlap.ALLOW)
+    failed = finish(m, "up/a", AttemptOutcome.FAILED)
+    for before, name in pairwise([*chain, "down/load"]):  # the last one's worker is down
+        create(m, name, after=(After(before),))
+    for _ in range(LIMIT + 5):
+        m.due(name="up/a")
+        for name in chain:
+            run_waiting(m, name)
+    m.now_ms += 10_000
+    refused = m.one(m.fire("up/a"))
+    assert refused.reason is Reason.QUOTA_EXCEEDED
+    assert "down" not in refused.message, "the upstream team may not know the other"
+    assert capacity.job_notes(m.state, job) == [refused.message]
+    assert m.refused(c.TriggerJob(m.request(), "up/a", None)) is Reason.QUOTA_EXCEEDED
+    assert m.done(c.RetryRuns(m.request(), (failed,))) == (Reason.QUOTA_EXCEEDED,)
+    assert capacity.firing_room(m.state) == 5
+    m.create("third/extract")
+    create(m, "third/load", after=(After("third/extract"),))
+    m.due(name="third/extract")
+    assert fill(m, shares.PENDING_RUNS, "up", 1) == 1, "its other jobs are not held back"
+
+    run_waiting(m, "down/load")
+    m.done(m.fire("up/a"))
+
+
+@pytest.mark.parametrize("restored", [False, True])
+def test_runs_under_way_cannot_take_the_reserve_through_their_dependants(restored):
+    m = machine(pending_runs=LIMIT)
+    create(m, "up/job")
+    for number in range(LIMIT):
+        create(m, f"down/j{number}", after=(After("up/job"),))
+    for _ in range(3):
+        m.trigger("up/job")
+    run_waiting(m, "up/job")
+    assert held(m, shares.PENDING_RUNS) == {"down": 3 * LIMIT}
+    if restored:
+        m.state = restore(snapshot(m.state))
+    assert capacity.firing_room(m.state) == LIMIT // 4
+    assert capacity.SUSPENDED not in capacity.alarms(m.state)
+    assert m.refused(c.TriggerJob(m.request(), "up/job", None)) is Reason.QUOTA_EXCEEDED
+    names = "down", "b", "c", "d", "e"
+    assert [fill(m, shares.PENDING_RUNS, name) for name in names] == [0, 4, 4, 2, 0]
+    assert capacity.firing_room(m.state) == 0
 
 
 def test_a_small_namespace_can_retry_while_pending_runs_are_full():

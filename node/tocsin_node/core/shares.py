@@ -7,6 +7,7 @@ resources, `rules/capacity.py` reads usage and rejects requests, and `rules/evic
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -29,8 +30,20 @@ class Resource:
     replicated: bool = True  # otherwise each node counts its own
 
     def amount(self, amount: int) -> str:
-        """An amount for messages, such as `5 jobs` or `900 bytes of payloads`."""
-        return f"{amount} {'bytes of ' if self.in_bytes else ''}{self.label}"
+        """An amount for messages, such as `1 job`, `5 jobs` or `64MiB of payloads`."""
+        if self.in_bytes:
+            return f"{size_text(amount)} of {self.label}"
+        if amount == 1:
+            return "1 " + re.sub(r"(?<=ch)es\b|(?<!s)s\b", "", self.label, count=1)
+        return f"{amount} {self.label}"
+
+
+def size_text(size: int) -> str:
+    """A size for messages: `900 bytes`, `1.5KiB`, `64MiB`."""
+    for unit, unit_bytes in ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10):
+        if size >= unit_bytes:
+            return f"{size / unit_bytes:.1f}".removesuffix(".0") + unit
+    return "1 byte" if size == 1 else f"{size} bytes"
 
 
 _EVICT, _REFUSE = WhenFull.EVICT, WhenFull.REFUSE

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from itertools import filterfalse
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -158,7 +159,24 @@ def room(state: State, resource: Resource, namespace: str) -> int:
         return UNLIMITED
     if state.schema < 6:
         return max(0, limit - total)
+    if resource is shares.PENDING_RUNS:
+        total = counted_pending(state)
     return shares.room(limit=limit, total=total, held=meter.held(state)[namespace])
+
+
+def counted_pending(state: State) -> int:
+    """The pending runs that count toward the ceiling.
+
+    Dependent runs are never refused, so they can take one namespace past the whole limit. That
+    excess must not use up the reserve of the others. `upstream_refusal` keeps it from growing.
+    """
+    limit, total = state.limits.pending_runs, len(state.waiting)
+    if total < shares.ceiling(limit) or state.schema < 6:
+        return total
+    held = holdings(state, shares.PENDING_RUNS)
+    if state.usage.most_pending[0] != state.index:  # one scan per entry, alike on every node
+        state.usage.most_pending = state.index, shares.largest(held)
+    return total - max(0, held[state.usage.most_pending[1]] - limit)
 
 
 def refusal(state: State, resource: Resource, name: str, added: int = 1) -> Rejected | None:
@@ -171,8 +189,8 @@ def refusal(state: State, resource: Resource, name: str, added: int = 1) -> Reje
         message = f"namespace {namespace} has reached its limit of {resource.amount(most)}"
         if resource.in_bytes:
             message = (
-                f"{added} more bytes would exceed the quota of namespace {namespace}: "
-                f"{resource.amount(most)}"
+                f"adding {shares.size_text(added)} would exceed the quota of namespace "
+                f"{namespace}: {resource.amount(most)}"
             )
         return _rejected(state, resource, message, resource.quota)
     return limit_refusal(state, resource, name, added)
@@ -182,17 +200,22 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
     """As `refusal`, but ignores the namespace's quota."""
     meter = _METERS[resource]
     limit, total = meter.limit(state), meter.total(state)
-    if total + added <= limit or added <= room(state, resource, namespace := namespace_of(name)):
+    if total + added <= limit:
+        return None
+    if added <= room(state, resource, namespace := namespace_of(name)):
+        if resource is shares.PENDING_RUNS and is_near_ceiling(state):
+            return upstream_refusal(state, run.job if (run := state.runs.get(name)) else name)
         return None
     message = f"the cluster has reached its limit of {resource.amount(limit)}"
     if resource.in_bytes:
         message = (
-            f"{added} more bytes would exceed limits.{resource.setting}: {total} of {limit} bytes "
-            "are in use"
+            f"adding {shares.size_text(added)} would exceed limits.{resource.setting} "
+            f"({shares.size_text(limit)}): the cluster holds {shares.size_text(total)}"
         )
     held = meter.held(state)[namespace]
     if state.schema >= 6 and shares.is_large(limit=limit, held=held):
-        message += f", and namespace {namespace} holds {held} of them"
+        own = shares.size_text(held) if resource.in_bytes else f"{held} of them"
+        message += f", and namespace {namespace} holds {own}"
     return _rejected(state, resource, message, resource.setting or resource.name)
 
 
@@ -204,7 +227,7 @@ def _rejected(state: State, resource: Resource, message: str, limit: str) -> Rej
 def firing_room(state: State) -> int:
     """How many more runs may wait before firing stops for every namespace."""
     limit = state.limits.pending_runs
-    return (shares.ceiling(limit) if state.schema >= 6 else limit) - len(state.waiting)
+    return (shares.ceiling(limit) if state.schema >= 6 else limit) - counted_pending(state)
 
 
 def must_coalesce(state: State, namespace: str) -> bool:
@@ -225,14 +248,61 @@ def is_near_ceiling(state: State) -> bool:
 
 
 def upstream_refusal(state: State, job: str) -> Rejected | None:
-    """Near the ceiling: why a job may not fire because each of its runs starts others.
+    """Near the ceiling: why a job may not get a run, because each of its runs starts others.
 
     Dependent runs are never refused or coalesced, so they would stop firing for everybody.
     """
-    if job not in state.dependants or not must_coalesce(state, namespace := namespace_of(job)):
+    if job not in state.dependants:
         return None
-    message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
+    if must_coalesce(state, namespace := namespace_of(job)):
+        message = f"other jobs run after it, and namespace {namespace} has too many pending runs"
+    elif _feeds_backlog(state, job):  # Its team may have no right to see which namespace.
+        message = f"a job that runs after {job} is in a namespace with too many pending runs"
+    else:
+        return None
     return _rejected(state, shares.PENDING_RUNS, message, shares.PENDING_RUNS.setting)
+
+
+def _feeds_backlog(state: State, job: str) -> bool:
+    """Whether a direct or indirect dependant has unfinished runs, in a large namespace."""
+    limit, held = state.limits.pending_runs, holdings(state, shares.PENDING_RUNS)
+    seen, queue = {job}, [job]
+    while queue:
+        for name in filterfalse(seen.__contains__, state.dependants.get(queue.pop(), ())):
+            is_large = shares.is_large(limit=limit, held=held[namespace_of(name)])
+            if is_large and any(each.get(name, ()) for each in (state.pending, state.active)):
+                return True
+            seen.add(name)
+            queue.append(name)
+    return False
+
+
+def job_notes(state: State, job: Job) -> list[str]:
+    """How full limits and quotas affect a job now, for people."""
+    firing = firing_note(state, job)
+    if not firing and is_near_ceiling(state) and (held_back := upstream_refusal(state, job.name)):
+        firing = held_back.message
+    effects = {shares.PAYLOADS: "new and larger payloads"}
+    if not firing:
+        effects[shares.PENDING_RUNS] = "triggers"
+    if state.active.get(job.name, ()):
+        effects |= {shares.CHECKPOINTS: "larger checkpoints", shares.FENCES: "new fences"}
+    notes, namespace = [firing] if firing else [], namespace_of(job.name)
+    for resource, effect in effects.items():
+        if full := _full_setting(state, resource, namespace):
+            how = "nearly reached, so {} may be" if resource.in_bytes else "reached, so {} are"
+            notes.append(f"{full} is {how.format(effect)} rejected")
+    return notes
+
+
+def _full_setting(state: State, resource: Resource, namespace: str) -> str:
+    """The quota or limit that leaves a namespace no room, by `shares.is_full`; "" if none does."""
+    own = share(state, resource, namespace)
+    if shares.is_full(resource, limit=own.quota, total=own.held):
+        return f"{resource.quota} of namespace {namespace}"
+    most = own.total + room(state, resource, namespace)
+    is_full = shares.is_full(resource, limit=most, total=own.total)
+    return f"limits.{resource.setting}" if is_full else ""
 
 
 def firing_note(state: State, job: Job) -> str:

@@ -145,7 +145,10 @@ def update_job(state: State, command: UpdateJob) -> Result:
         return refused
     if (refused := zones.refusal(state, command.spec)) is not None:
         return refused
+    # The old version is retained, so a larger payload needs room for all of its bytes.
     added_bytes = 0 if command.spec.payload == job.payload else len(command.spec.payload)
+    if state.schema >= 6 and added_bytes <= len(job.payload):
+        added_bytes = 0
     if (refused := capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)) is not None:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
@@ -371,6 +374,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
 def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
     if state.job(command.name) is None:
         return checks.no_job(command.name)
+    if state.schema >= 6 and f"{command.name}/manual-{command.request.id}" in state.runs:
+        return None  # a repeat adds nothing
     refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
     if refused is None and command.payload:
         return capacity.refusal(state, shares.PAYLOADS, command.name, len(command.payload))

@@ -22,6 +22,7 @@ class Usage:
         "calendars",
         "checkpoints",
         "finished",
+        "most_pending",
         "output_bytes",
         "outputs",
         "payloads",
@@ -34,6 +35,7 @@ class Usage:
         self.finished = Shelves()
         self.outputs = Shelves()
         self.output_bytes = 0
+        self.most_pending = -1, ""  # a cache: a log index, and who had the most pending runs then
         self._grown: dict[str, LeaseCounter] = {}  # since the last call of `rank`
         # Output size by run, grouped by the log index that ended the run's last attempt.
         self._unshelved: OrderedDict[int, dict[str, int]] = OrderedDict()

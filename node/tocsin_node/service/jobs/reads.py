@@ -83,7 +83,7 @@ class JobReads(ServiceBase):
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
         proto = _convert.job(self._replica.state, job)
-        reasons = self._oldest_waits_for(name), capacity.firing_note(self._replica.state, job)
+        reasons = self._oldest_waits_for(name), *capacity.job_notes(self._replica.state, job)
         proto.waits_for = "; ".join(filter(None, reasons))
         dependants = self._replica.state.dependants.get(name, ())
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))

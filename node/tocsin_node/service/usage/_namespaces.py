@@ -165,6 +165,8 @@ class Usage:
             is_large = shares.is_large(limit=limit, held=used)
             has_reserve = not is_large and (self._state.schema >= 6 or not resource.replicated)
             most = shares.ceiling(limit) if has_reserve else limit
+            if resource is shares.PENDING_RUNS:
+                total = capacity.counted_pending(self._state)
             if shares.is_full(resource, limit=most, total=total):
                 return AT_LIMIT
             if is_large:
