@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, fields
 from datetime import datetime
 
-from tocsin.errors import ControlFlow, LeaseLost
+from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails, Event
 
 __all__ = ["Context", "current"]
@@ -167,6 +167,17 @@ class Context:
             )
         return self.control.save(bytes(data))
 
+    def secret(self, name: str) -> str:
+        """Reads a secret of the job's namespace from the worker's `secrets_dir`.
+
+        From then on, the value is replaced with `***` in run logs, errors and the process's
+        `logging` records. Results and checkpoints are not masked.
+
+        Raises:
+            AttemptFailed: With the kind `secret-missing` or `secret-invalid`. The run is retried.
+        """
+        return self.control.secret(self.job.partition("/")[0], name)
+
     def remaining(self) -> float:
         """Returns the seconds left until the attempt times out, or 0 if it has."""
         return self.control.remaining()
@@ -288,6 +299,13 @@ class Control:
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
         """Hands a checkpoint to the session; the future is done when the leader has it."""
         raise RuntimeError("cannot save a checkpoint: this context has no session")
+
+    def secret(self, namespace: str, name: str) -> str:
+        """Reads a secret, and masks it from now on."""
+        raise AttemptFailed(
+            f"cannot read the secret '{namespace}/{name}': this context has no worker",
+            kind="secret-missing",
+        )
 
     def lease_limit(self) -> tuple[float, float]:
         """The lease's deadline on `boottime`, and how many seconds earlier a stop may begin."""

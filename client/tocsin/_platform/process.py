@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import mmap
 import os
 import subprocess
 import sys
@@ -41,6 +42,17 @@ def _prctl(option: int, value: int) -> bool:
         return bool(ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))) == 0)
     except (AttributeError, OSError, TypeError):
         return False
+
+
+def resident_bytes() -> int:
+    """This process's resident memory. Without /proc, its peak."""
+    try:
+        with open("/proc/self/statm", "rb", buffering=0) as file:
+            return int(file.read(256).split()[1]) * mmap.PAGESIZE
+    except OSError:
+        import resource  # noqa: PLC0415 - Windows has no such module
+
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * MAXRSS_UNIT_BYTES
 
 
 def processes() -> list[Process]:

@@ -29,11 +29,13 @@ from tocsin.v1 import run_pb2
 from tocsin.worker import _output, _process
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
+from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Key
 from tocsin.worker._logs import Uploader
+from tocsin.worker._secrets import Secrets, revealed
 from tocsin.worker._session import Ended, Item, Report, wire_lease
-from tocsin.worker._text import encodable, loggable, text_of, traceback_of
+from tocsin.worker._text import loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")
 
@@ -173,6 +175,8 @@ class Host:
     save: Callable[[Key, bytes], concurrent.futures.Future[None]]
     ends: Handover[list[Ended]]
     logs: Uploader | None = None
+    hooks: Hooks | None = None
+    secrets: Secrets = field(default_factory=Secrets)
     ended: list[Ended] = field(default_factory=list)
     traced: bool = field(default_factory=spans.enabled)
 
@@ -217,6 +221,11 @@ class Attempt(Control):
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
         return self._host.save(self._lease.key, data)
+
+    def secret(self, namespace: str, name: str) -> str:
+        value = self._host.secrets.get(namespace, name)
+        revealed.add(value)
+        return value
 
     def overdue(self) -> ControlFlow | None:
         now = self._clock()
@@ -264,22 +273,30 @@ class Attempt(Control):
 
     # Plain functions
 
-    def run_sync(self) -> None:
-        """Calls the handler on this thread. The thread runner delivers the report."""
+    def run_sync(self) -> bool:
+        """Calls the handler on this thread, and returns whether the thread must be retired.
+
+        The thread runner delivers the report.
+        """
         self._lease.begun = now = self._clock()
         handler = self._known_handler()
         report: Report
+        retire = False
         try:
             if now - self._lease.received > START_WITHIN:
                 report = self._unstarted()
             elif handler.in_process:
                 result = self._traced(self._in_process, handler)
                 report = self._with_details(Item(lease=wire_lease(self._lease), result=result))
-            else:
+            elif self._host.hooks is None:
                 report = self._traced(self._on_thread, handler)
+            else:
+                report, retire = self._between_hooks(self._host.hooks, handler)
         except BaseException as error:
             report = self.from_error(error)
+            retire = not handler.in_process
         self._host.ends.add([(self._lease, report)])
+        return retire
 
     def no_thread(self, error: RuntimeError) -> None:
         log.error("%s: could not start a thread: %s", self.name, error)
@@ -305,6 +322,17 @@ class Attempt(Control):
                 interrupt.close()
         return encoded_result(value, raw=handler.raw)
 
+    def _between_hooks(self, hooks: Hooks, handler: Handler) -> tuple[bytes, bool]:
+        """Returns the result, and whether a hook failed to clean up after it."""
+        unclean: list[bool] = []
+
+        def run(handler: Handler, context: Context) -> bytes:
+            enter(context)
+            call = functools.partial(self._on_thread, handler, context)
+            return hooks.around(context, call, lambda: unclean.append(True))
+
+        return self._traced(run, handler), bool(unclean)
+
     def _in_process(self, handler: Handler, context: Context) -> bytes:
         is_real = self._clock is boottime
         work = _process.Work(
@@ -313,6 +341,8 @@ class Attempt(Control):
             context=context,
             interrupt=handler.interrupt,
             ends=self._timeout_time if is_real else None,
+            hooks=self._host.hooks or Hooks(),
+            secrets=self._host.secrets,
         )
         return _process.run(work, self, grace=handler.grace)
 
@@ -332,17 +362,25 @@ class Attempt(Control):
         context = partly(self, self.name, self._terms.known)
         enter(context)  # the runner gives each call context variables of its own
         coroutine: Coroutine[Any, Any, Any]
-        if self._host.traced:
-            coroutine = self._traced_async(handler, context)
+        if self._host.traced or self._host.hooks is not None:
+            coroutine = self._wrapped_async(handler, context)
         elif handler.takes_nothing and self._payload in _NO_ARGUMENTS:
             coroutine = handler.function(context)
         else:
             coroutine = self._call(handler, context)()
         return coroutine
 
-    async def _traced_async(self, handler: Handler, context: Context) -> Any:
-        with spans.attempt_span(context):
-            return await self._call(handler, context)()
+    async def _wrapped_async(self, handler: Handler, context: Context) -> Any:
+        """Calls the handler inside its span and between the hooks."""
+
+        async def call() -> Any:
+            value = await self._call(handler, context)()
+            if self._host.hooks is not None:
+                encoded_result(value, raw=handler.raw)  # so that hooks see an invalid result fail
+            return value
+
+        with spans.attempt_span(context) if self._host.traced else contextlib.nullcontext():
+            return await (self._host.hooks or Hooks()).around_async(context, call)
 
     def waits(self, task: asyncio.Task[None]) -> None:
         """A stop cancels the task from now on; until now nothing else could run on this loop."""
@@ -405,7 +443,7 @@ class Attempt(Control):
         item = Item(
             lease=wire_lease(self._lease),
             error=run_pb2.AttemptError(
-                kind=text_of(kind)[:ERROR_KIND_MAX], message=_shortened(encodable(message))
+                kind=text_of(kind)[:ERROR_KIND_MAX], message=_shortened(text_of(message))
             ),
             retryable=retryable,
         )

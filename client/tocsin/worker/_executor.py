@@ -88,9 +88,15 @@ class Runner:
 
     Args:
         tell: called when calls have ended, once for all that have done so without a pause.
+        new_context: makes the context variables of one call.
     """
 
-    def __init__(self, tell: Callable[[], object] = lambda: None) -> None:
+    def __init__(
+        self,
+        tell: Callable[[], object] = lambda: None,
+        new_context: Callable[[], contextvars.Context] = contextvars.copy_context,
+    ) -> None:
+        self._new_context = new_context
         self._tell = tell
         self._calls: deque[Call] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -127,7 +133,7 @@ class Runner:
         while self._calls:
             call = self._calls.popleft()
             task.set_name(call.name)
-            run = contextvars.copy_context().run
+            run = self._new_context().run
             try:
                 # Here and not in a coroutine of its own: most calls end in this first step.
                 coroutine, value = run(_first_step, call)

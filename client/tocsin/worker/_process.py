@@ -13,6 +13,7 @@ import concurrent.futures
 import contextlib
 import functools
 import inspect
+import itertools
 import logging
 import multiprocessing
 import multiprocessing.spawn
@@ -24,7 +25,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from multiprocessing.connection import Connection
 from typing import Any, cast
@@ -37,8 +38,10 @@ from tocsin._tracing import spans
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails
+from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._output import LOG_FORMAT, Output
+from tocsin.worker._secrets import RevealedMasker, Secrets, revealed
 from tocsin.worker._text import text_of, traceback_of
 
 PROCESS_DIED = "process-died"
@@ -54,22 +57,25 @@ importing = threading.Event()  # set in a child while it imports the worker's pr
 Call = Callable[[Context], bytes]
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Work:
     """What a child is to do; it travels pickled, functions by name.
 
     Attributes:
+        hooks: first, so that their modules can set up a framework before the handler is imported.
         call: runs the handler and gives its result encoded.
         failure: sorts what it raised into kind, message, whether to retry, and after how long.
         interrupt: raise in the handler when it is to stop.
         ends: when the attempt timeout is over, on `boottime`; None: the context counts nothing.
     """
 
+    hooks: Hooks = field(default_factory=Hooks)
     call: Call
     failure: Callable[[BaseException], AttemptFailed]
     context: Context
     interrupt: bool
     ends: float | None
+    secrets: Secrets = field(default_factory=Secrets)
 
 
 def is_importable(function: Callable[..., Any]) -> bool:
@@ -131,6 +137,11 @@ def _run_child(
         argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True
     )
     outcome: dict[str, Any] = {}
+    maskers = {1: RevealedMasker(), 2: RevealedMasker()}  # by file descriptor
+
+    def relay(file: int, chunk: bytes) -> None:
+        _relay(output, file, maskers[file].feed(chunk))
+
     ours, theirs = socket.socketpair()
     ours.setblocking(True)
     theirs.setblocking(True)
@@ -141,7 +152,7 @@ def _run_child(
             ended = supervise(
                 command,
                 control,
-                [functools.partial(_relay, output, file) for file in (1, 2)],
+                [functools.partial(relay, file) for file in maskers],
                 stdin=stdin,
                 files=[theirs.fileno()],
                 on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
@@ -149,6 +160,8 @@ def _run_child(
         finally:
             theirs.shutdown(socket.SHUT_WR)  # processes that the child forked may still hold it
             listener.join()
+    for file, masker in maskers.items():
+        _relay(output, file, masker.flush())
     return ended, outcome
 
 
@@ -168,6 +181,9 @@ def _listen(pipe: Connection, control: Control, outcome: dict[str, Any]) -> None
                 control.progress = values[0]
             elif kind == "checkpoint":
                 _save(pipe, control, *values)
+            elif kind == "secret":
+                revealed.add(values[1])
+                _send(pipe, ("saved", values[0], None))
             else:
                 outcome[kind] = values
 
@@ -225,18 +241,22 @@ def main() -> None:
 
 
 def _call(work: Work, pipe: Connection) -> None:
-    control = _ChildControl(pipe, work.ends)
+    control = _ChildControl(pipe, work.ends, work.secrets)
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
-    interrupt = Interrupt(control) if work.interrupt else None
-    try:
+
+    def call() -> bytes:
+        interrupt = Interrupt(control) if work.interrupt else None
         try:
-            with context.entered(), spans.continued(context):
-                context.check()
-                result = work.call(context)
+            context.check()
+            return work.call(context)
         finally:
             if interrupt is not None:
                 interrupt.close()
+
+    try:
+        with context.entered(), spans.continued(context):
+            result = work.hooks.around(context, call, lambda: None)
         control.send(("result", result))
     except ControlFlow as cause:
         control.send(("stopped", type(cause).__name__, text_of(cause)))
@@ -258,7 +278,9 @@ def _told(work: Work, error: BaseException) -> tuple[str, str, bool, float | Non
 class _ChildControl(Control):
     """The stop switch on the child's side of the pipe."""
 
-    def __init__(self, pipe: Connection, ends: float | None) -> None:
+    def __init__(self, pipe: Connection, ends: float | None, secrets: Secrets) -> None:
+        self._secrets = secrets
+        self._numbers = itertools.count(1)
         self._pipe = pipe
         self._ends = ends
         self._send_lock = threading.Lock()
@@ -292,14 +314,24 @@ class _ChildControl(Control):
             self._saved(*message[1:])
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
+        return self._request("checkpoint", data)
+
+    def secret(self, namespace: str, name: str) -> str:
+        value = self._secrets.get(namespace, name)
+        revealed.add(value)
+        # The worker masks this process's output, so it must have the value before it is printed.
+        self._request("secret", value).result()
+        return value
+
+    def _request(self, kind: str, data: bytes | str) -> concurrent.futures.Future[None]:
         future: concurrent.futures.Future[None] = concurrent.futures.Future()
-        number = len(self._saves) + 1
+        number = next(self._numbers)
         self._saves[number] = future
-        self.send(("checkpoint", number, data))
+        self.send((kind, number, data))
         return future
 
     def _saved(self, number: int, error: tuple[str, str] | None) -> None:
-        future = self._saves[number]
+        future = self._saves.pop(number)
         if not future.set_running_or_notify_cancel():
             return
         if error is None:

@@ -31,6 +31,7 @@ from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import TICK, Connection
 from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
+from tocsin.worker._recycling import Lifetime
 
 log = logging.getLogger("tocsin.worker")
 
@@ -85,6 +86,7 @@ class Session:
         start: begins attempts on assignments whose slots are free; the end of each must be told to
             `ended`. Called on the session's loop.
         clock: seconds on a clock that runs on while the process is stopped.
+        lifetime: limits after which the session drains by itself.
     """
 
     def __init__(
@@ -94,12 +96,14 @@ class Session:
         start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
         *,
         clock: Callable[[], float] = boottime,
+        lifetime: Lifetime | None = None,
     ) -> None:
         self.table = LeaseTable()
         self.welcomes = 0  # how often a leader has taken this worker in
         self._connection = Connection(pool, clock)
         self._identity = identity
         self._start = start
+        self._lifetime = lifetime
         self._clock = clock
         self._running: dict[Key, Attempt] = {}
         self._unconfirmed: list[Assigned] = []
@@ -208,6 +212,8 @@ class Session:
             if is_usual or self._is_reported(key, end[1]):
                 unacknowledged[key] = end
                 self._unsent.append(end)
+        if self._lifetime is not None:
+            self._recycle(self._lifetime.ended())
         self._start_waiting()
         self._wake_if_due()
 
@@ -764,6 +770,8 @@ class Session:
 
     def _start_waiting(self) -> None:
         now, free = self._clock(), self._identity.slots - len(self._running)
+        if self._lifetime is not None:
+            free = min(free, self._lifetime.starts_left)
         started: list[Assigned] = []
         leases: list[Lease] = []
         while self._waiting and len(started) < free:
@@ -784,6 +792,13 @@ class Session:
             running[lease.key] = attempt
         self._unbegun.extend(leases)
         self.table.watch(leases, now)  # their handlers may have timeouts of their own
+        if self._lifetime is not None:
+            self._recycle(self._lifetime.started(len(started)))
+
+    def _recycle(self, reason: str | None) -> None:
+        if reason is not None and self._drain_reason is None:
+            log.info("draining: the worker %s", reason)
+            self.drain(reason)
 
     def _release_waiting(self) -> None:
         self._waiting.extend(self._unconfirmed)

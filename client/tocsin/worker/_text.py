@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import traceback
 
+from tocsin.worker._secrets import revealed
+
 TRACEBACK_BYTES_MAX = 12 * 1024
 
 
@@ -17,9 +19,9 @@ def encodable(text: str) -> str:
 
 
 def text_of(value: object) -> str:
-    """`str(value)`, fit to be sent, or a note in its place if that raises."""
+    """`str(value)`, encodable and with secrets masked, or a note in its place if that raises."""
     try:
-        return encodable(str(value))
+        return revealed.mask(encodable(str(value)))
     except BaseException as error:  # code of the user's, which may raise anything
         return encodable(
             f"(no text: str() of {type(value).__qualname__} raised {type(error).__qualname__})"
@@ -32,7 +34,7 @@ def traceback_of(error: BaseException) -> str:
     try:
         while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
             frames = frames.tb_next
-        data = encodable("".join(traceback.format_exception(type(error), error, frames))).encode()
+        data = text_of("".join(traceback.format_exception(type(error), error, frames))).encode()
     except BaseException:  # formatting runs the user's code
         return ""
     if (excess := len(data) - TRACEBACK_BYTES_MAX) > 0:

@@ -19,21 +19,30 @@ IDLE_S = 2.0  # after which a thread without work exits
 class BlockingCall(Protocol):
     name: str  # for the thread, while it runs the call
 
-    def run_sync(self) -> None:
-        """Makes the call and records its outcome."""
+    def run_sync(self) -> bool:
+        """Makes the call and records its outcome. Returns whether the thread must be retired."""
 
     def no_thread(self, error: RuntimeError) -> None:
         """Records that the system refused a thread for the call."""
 
 
 class ThreadRunner:
-    """Starts every call without waiting for another to end, each with empty context variables.
+    """Starts every call without waiting for another to end.
+
+    A thread exits after a call that failed, which may have left a broken connection or an open
+    transaction in a `threading.local`.
 
     Args:
         flush: delivers the outcomes recorded so far. Called from any thread.
+        new_context: makes the context variables of one call.
     """
 
-    def __init__(self, flush: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        flush: Callable[[], object],
+        new_context: Callable[[], contextvars.Context] = contextvars.Context,
+    ) -> None:
+        self._new_context = new_context
         self._flush = flush
         self._lock = threading.Lock()
         self._calls: deque[BlockingCall] = deque()
@@ -71,8 +80,11 @@ class ThreadRunner:
         while True:
             with self._lock:
                 self._has_standby = False
-            self._run_calls(woken)
+            is_retired = self._run_calls(woken)
             self._flush()
+            if is_retired:
+                self._ensure_standby()
+                return
             woken.wait(IDLE_S)
             with self._lock:
                 if not woken.is_set():
@@ -80,15 +92,15 @@ class ThreadRunner:
                     return
                 woken.clear()
 
-    def _run_calls(self, woken: threading.Event) -> None:
-        """Runs calls until none is left, then registers this thread as idle."""
+    def _run_calls(self, woken: threading.Event) -> bool:
+        """Runs calls until none is left and this thread is idle. Returns True if it must retire."""
         thread, is_first = threading.current_thread(), True
         while True:
             with self._lock:
                 if not self._calls:
                     self._idle[woken] = None
                     thread.name = "tocsin-idle"
-                    return
+                    return False
                 call = self._calls.popleft()
             # The call may block, so earlier outcomes are flushed now, or else by the standby.
             if is_first or not self._has_standby:
@@ -96,4 +108,5 @@ class ThreadRunner:
                 self._flush()
                 self._ensure_standby()
             thread.name = f"tocsin-{call.name}"
-            contextvars.Context().run(call.run_sync)
+            if self._new_context().run(call.run_sync):
+                return True

@@ -22,6 +22,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
@@ -33,7 +34,7 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
-from tocsin.worker import _process, _signals
+from tocsin.worker import _process, _signals, _variables
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
     HANDLER_MISSING,
@@ -44,7 +45,10 @@ from tocsin.worker._attempt import (
     Setting,
 )
 from tocsin.worker._executor import Handover, Runner
+from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._logs import FLUSH_S, Uploader, capturing
+from tocsin.worker._recycling import Lifetime
+from tocsin.worker._secrets import Secrets
 from tocsin.worker._session import Ended, Identity, Session
 from tocsin.worker._threads import ThreadRunner
 
@@ -79,9 +83,13 @@ class Worker:
         worker_id: The name shown in lists and attempts. Default: the host name and process ID.
         labels: Labels shown with the worker.
         capture_logging: Copy the `logging` records of handlers to their run logs.
+        max_runs: Drain after starting this many attempts, at least 1.
+        max_memory: Drain when an attempt ends and the process's resident memory is above this. A
+            number of bytes or a size such as `"512MiB"`, at least 1 MiB.
+        secrets_dir: The folder in which `Context.secret` reads `<namespace>/<name>`.
 
     Raises:
-        ValueError: `slots` is out of range, or a name cannot be encoded as UTF-8.
+        ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
         TypeError: `queues` is a string instead of a list.
 
     Example:
@@ -103,11 +111,19 @@ class Worker:
         labels: Mapping[str, str] | None = None,
         credentials: str | Path | None = None,
         capture_logging: bool = True,
+        max_runs: int | None = None,
+        max_memory: int | str | None = None,
+        secrets_dir: str | Path | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
         if isinstance(queues, str):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
+        Lifetime(max_runs, max_memory)  # validates them
+        self.max_runs = max_runs
+        self.max_memory = max_memory
+        self.secrets_dir = secrets_dir
+        self._hooks = Hooks()
         self.endpoints = endpoints
         self.credentials = credentials
         self.capture_logging = capture_logging
@@ -232,6 +248,57 @@ class Worker:
         )
         declare(function, name, raw=raw, queues=self.queues)
 
+    # Hooks
+
+    def before_attempt(self, function: _F, /) -> _F:
+        """A decorator that has `function(context)` called before each attempt's handler.
+
+        Hooks run in the order of their registration, on the attempt's own thread, task or process.
+        They can be async. If one raises, the attempt fails as if the handler had raised, and the
+        handler is not called. With `executor="process"`, they must be top-level functions.
+
+        Raises:
+            TypeError: The function does not take one argument.
+            RuntimeError: The worker is already running.
+        """
+        self._check_hook(function, "context")
+        self._hooks = replace(self._hooks, before=(*self._hooks.before, function))
+        return function
+
+    def after_attempt(self, function: _F, /) -> _F:
+        """A decorator that has `function(context, error)` called after each attempt's handler.
+
+        `error` is the exception that ended the attempt, or None. These hooks run like those of
+        `before_attempt`, but in reverse order, and also after one of those has raised. If one
+        raises, the worker logs that and calls the others. The attempt's outcome does not change.
+
+        Raises:
+            TypeError: The function does not take two arguments.
+            RuntimeError: The worker is already running.
+        """
+        self._check_hook(function, "context", "error")
+        self._hooks = replace(self._hooks, after=(function, *self._hooks.after))
+        return function
+
+    def _check_hook(self, function: _Function, *parameters: str) -> None:
+        if self._session is not None:
+            raise RuntimeError("this worker is already running: add hooks before starting it")
+        check_hook(function, *parameters)
+
+    def _check_hooks_importable(self) -> None:
+        hooks: list[_Function] = [*self._hooks.before, *self._hooks.after]
+        for hook in hooks:
+            if not _process.is_importable(hook):
+                raise ValueError(
+                    f"the hook {hook!r} cannot be imported by another process: with "
+                    "executor='process', hooks must be functions at the top level of a module"
+                )
+
+    def _secrets(self) -> Secrets:
+        if self.secrets_dir is not None and not Path(self.secrets_dir).is_dir():
+            raise ConfigError(f"secrets_dir {str(self.secrets_dir)!r} is not a folder")
+        return Secrets(self.secrets_dir)
+
     # Serving
 
     def run(self) -> None:
@@ -247,11 +314,12 @@ class Worker:
         Raises:
             ApiError: The cluster rejected the worker.
             RuntimeError: The worker has no handlers, or is already running.
-            SystemExit: The endpoints or credentials are unusable. It prints the error, and exits
-                with code 2.
+            SystemExit: The endpoints, credentials or `secrets_dir` are unusable. It prints the
+                error, and exits with code 2.
         """
         try:
             resolve(self.endpoints, self.credentials)
+            self._secrets()
         except ConfigError as error:
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
@@ -270,7 +338,7 @@ class Worker:
 
         Raises:
             ApiError: The cluster rejected the worker.
-            ConfigError: The endpoints or credentials are unusable.
+            ConfigError: The endpoints, credentials or `secrets_dir` are unusable.
             RuntimeError: The worker has no handlers, or is already running.
         """
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
@@ -327,18 +395,24 @@ class Worker:
             )
         for handler in self._handlers.values():
             handler.check_importable()
+        if any(handler.in_process for handler in self._handlers.values()):
+            self._check_hooks_importable()
+        hooks = self._hooks if self._hooks.before or self._hooks.after else None
+        secrets, new_context = self._secrets(), _variables.snapshot()
+        is_limited = self.max_runs is not None or self.max_memory is not None
+        lifetime = Lifetime(self.max_runs, self.max_memory) if is_limited else None
         self._loop = asyncio.get_running_loop()
         self._setting = setting or Setting(clock=self._clock)
         clock = self._setting.clock
-        session = Session(pool(), self._identity(), self._start, clock=clock)
+        session = Session(pool(), self._identity(), self._start, clock=clock, lifetime=lifetime)
         self._session = session
         # To hand over lists costs a run less than to hand over each for itself.
         ends: Handover[list[Ended]] = Handover(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
-        self._host = Host(self.worker_id, self._setting, session.save, ends, logs)
-        self._threads = ThreadRunner(ends.send)
-        runner = Runner(self._host.tell)
+        self._host = Host(self.worker_id, self._setting, session.save, ends, logs, hooks, secrets)
+        self._threads = ThreadRunner(ends.send, new_context)
+        runner = Runner(self._host.tell, new_context)
         self._begun = Handover(
             self._loop.call_soon_threadsafe, lambda some: runner.add(itertools.chain(*some))
         )

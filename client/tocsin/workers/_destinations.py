@@ -14,8 +14,8 @@ from typing import Any
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError
 from tocsin.types import EventKind
+from tocsin.worker._secrets import Masker, Secrets, namespace_of, url_parts
 from tocsin.workers._blocking import call_until_stopped
-from tocsin.workers.secrets import Masker, Secrets, namespace_of, url_parts
 
 TIMEOUT_S = 60.0
 # The end of the title, and Apprise's notification type.

@@ -29,6 +29,7 @@ from tocsin.errors import AttemptFailed, Permanent
 from tocsin.fencing import http_headers
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID, RESULT_BYTES_MAX
+from tocsin.worker._secrets import PART_LENGTH_MIN, Masker, Secrets, invalid_secret, namespace_of
 from tocsin.workers._addresses import AddressPolicy, AddressRefused
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_transport import Proxy, Response, Transport
@@ -42,7 +43,6 @@ from tocsin.workers.http_payload import (
     is_header_text,
     quoted,
 )
-from tocsin.workers.secrets import PART_LENGTH_MIN, Masker, Secrets, invalid_secret, namespace_of
 
 __all__ = ["AddressPolicy", "Proxy", "create_http_worker", "run_http"]
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
-from tocsin.workers.secrets import NAME_RULE, is_secret_name
+from tocsin.worker._secrets import NAME_RULE, is_secret_name
 
 HANDLER = "http"
 METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"})

@@ -23,13 +23,13 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Permanent
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
+from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations
 from tocsin.workers._tls import client_context
 from tocsin.workers.http import Proxy, merge_headers, run_http
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import HANDLER, QUEUE, NotifyPayload, NotifyPayloadError, Webhook
-from tocsin.workers.secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers.shell import run_shell
 from tocsin.workers.shell_environment import ShellPolicy
 from tocsin.workers.shell_payload import ShellPayload

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
-from tocsin.workers import secrets
+from tocsin.worker import _secrets as secrets
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
 HANDLER = "notify"

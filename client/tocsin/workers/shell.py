@@ -19,7 +19,7 @@ from tocsin.types import ProcessExit
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.worker._output import Output
-from tocsin.workers.secrets import Masker, Secrets, namespace_of
+from tocsin.worker._secrets import Masker, Secrets, namespace_of
 from tocsin.workers.shell_environment import ShellPolicy, directory_or_root, environment, identity
 from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadError
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
-from tocsin.workers.secrets import Secrets
+from tocsin.worker._secrets import Secrets
 from tocsin.workers.shell_payload import ShellPayload
 
 if TYPE_CHECKING:

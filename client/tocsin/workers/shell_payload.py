@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from tocsin.errors import TocsinError
-from tocsin.workers.secrets import NAME_RULE, is_secret_name
+from tocsin.worker._secrets import NAME_RULE, is_secret_name
 
 HANDLER = "shell"
 DEFAULT_SHELL = "/bin/sh"

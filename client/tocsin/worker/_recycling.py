@@ -1,0 +1,49 @@
+"""Limits on a worker's lifetime: a number of attempts, and the memory of its process."""
+
+from __future__ import annotations
+
+import sys
+
+from tocsin._input.sizes import shown_size, size_bytes
+from tocsin._platform.process import resident_bytes
+
+MEMORY_BYTES_MIN = 1024**2  # a smaller number was probably meant in another unit
+
+
+class Lifetime:
+    """Decides when a worker must drain, so that its supervisor can replace it.
+
+    Attributes:
+        starts_left: how many more attempts may start.
+
+    Raises:
+        ValueError: a limit is invalid.
+    """
+
+    def __init__(self, max_runs: int | None, max_memory: int | str | None) -> None:
+        if max_runs is not None and (type(max_runs) is not int or max_runs < 1):
+            raise ValueError(f"max_runs is {max_runs!r}: it must be a whole number, at least 1")
+        size = max_memory if type(max_memory) is int else size_bytes(max_memory)
+        if max_memory is not None and (size is None or size < MEMORY_BYTES_MIN):
+            raise ValueError(
+                f"max_memory is {max_memory!r}: it must be at least 1MiB, as a number of bytes "
+                "or a size such as '512MiB' or '2GiB'"
+            )
+        self._max_runs = max_runs
+        self._max_bytes = size
+        self.starts_left = max_runs or sys.maxsize
+
+    def started(self, count: int) -> str | None:
+        """Counts attempts that have started. Returns the reason to drain, if there is one."""
+        self.starts_left -= count
+        return None if self.starts_left > 0 else f"reached max_runs ({self._max_runs})"
+
+    def ended(self) -> str | None:
+        """Checks memory after attempts have ended. Returns the reason to drain, if there is one.
+
+        An idle worker is not checked, so that a limit that is too low cannot stop all work.
+        """
+        if self._max_bytes is None or (used := resident_bytes()) <= self._max_bytes:
+            return None
+        self.starts_left = 0
+        return f"uses {shown_size(used)}, above max_memory ({shown_size(self._max_bytes)})"

@@ -1,0 +1,217 @@
+"""Secrets that jobs refer to by name. Their values stay on the worker and are masked in output."""
+
+from __future__ import annotations
+
+import json
+import re
+import stat
+import threading
+import urllib.parse
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tocsin.errors import AttemptFailed
+
+if TYPE_CHECKING:
+    from tocsin.context import Context
+
+SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+NAME_RULE = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
+SECRET_BYTES_MAX = 64 * 1024
+MASK = b"***"
+# Parts of a value, such as its lines, are masked separately from this length on.
+PART_LENGTH_MIN = 8
+REVEALED_MAX = 1_000  # values that a process masks; the least recently read is dropped
+
+
+def is_secret_name(name: object) -> bool:
+    """Whether this is a valid name, and therefore a single path component."""
+    return isinstance(name, str) and SECRET_NAME.fullmatch(name) is not None
+
+
+def namespace_of(context: Context) -> str:
+    """The namespace whose secrets an attempt may use."""
+    return context.job.partition("/")[0]
+
+
+class Secrets:
+    """A worker's secrets.
+
+    Args:
+        directory: holds `<namespace>/<name>`. Each lookup reads the file again.
+        values: fixed secrets, which take precedence. The key is `namespace/name`, or a bare name
+            for all namespaces.
+    """
+
+    def __init__(
+        self, directory: str | Path | None = None, values: Mapping[str, str] | None = None
+    ) -> None:
+        self._directory = None if directory is None else Path(directory).absolute()
+        self._values = dict(values or {})
+
+    def get(self, namespace: str, name: str) -> str:
+        """Returns a secret's value, without the file's trailing line breaks.
+
+        Raises:
+            AttemptFailed: kind `secret-missing` or `secret-invalid`. Both are retryable, because
+                the file can be fixed or another worker may have it.
+        """
+        key = f"{namespace}/{name}"
+        if not is_secret_name(namespace) or not is_secret_name(name):
+            raise invalid_secret(key, f"is not {NAME_RULE}")
+        value = self._values.get(key, self._values.get(name))
+        if value is not None:
+            return value
+        if self._directory is None:
+            hint = f"start it with --secrets-dir DIR and create DIR/{key}"
+            raise _missing(key, f"{hint} (in Python, pass secrets_dir to Worker)")
+        path = self._directory / key
+        try:
+            if not stat.S_ISREG(path.stat().st_mode):
+                raise invalid_secret(key, "is not a regular file")
+            with path.open("rb") as file:
+                data = file.read(SECRET_BYTES_MAX + 1)
+        except OSError as error:
+            raise _missing(key, f"cannot read {path}: {error.strerror}") from None
+        return _decode(key, data)
+
+
+def _decode(key: str, data: bytes) -> str:
+    if len(data) > SECRET_BYTES_MAX:
+        raise invalid_secret(key, f"is larger than {SECRET_BYTES_MAX} bytes")
+    try:
+        value = data.decode("utf-8-sig").rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise invalid_secret(key, "is not UTF-8 text") from None
+    if "\0" in value:
+        raise invalid_secret(key, "contains a NUL character")
+    if not value.strip():
+        raise invalid_secret(key, "is empty")
+    return value
+
+
+def invalid_secret(name: str, problem: str) -> AttemptFailed:
+    """The error for an unusable secret. `problem` must not quote the value."""
+    return AttemptFailed(f"secret {name!r} {problem}", kind="secret-invalid")
+
+
+def _missing(key: str, hint: str) -> AttemptFailed:
+    return AttemptFailed(f"this worker has no secret {key!r}: {hint}", kind="secret-missing")
+
+
+def url_parts(url: str) -> list[str]:
+    """A secret URL and the parts of it that a server or an error message might repeat."""
+    authority, path = re.findall(r"([^/?]*)(.*)", url.partition("://")[2])[0]
+    parts = [path, *re.split(r"[/?&=]", path)]
+    if not url.startswith("http"):  # some Apprise URLs have a token in place of the host
+        parts.append(authority.rpartition("@")[2])
+    parts = [part for part in parts if len(part) >= PART_LENGTH_MIN]
+    parts.append(authority.rpartition("@")[0].rpartition(":")[2])  # a password of any length
+    return [url, *parts, *map(urllib.parse.unquote, parts)]
+
+
+class Masker:
+    """Replaces secret values with `***` in one stream, however it is split into chunks.
+
+    Mask before truncating, or the cut can expose part of a value.
+    """
+
+    def __init__(self, values: Iterable[str] = ()) -> None:
+        texts = {value.strip() for value in values}
+        lines = {line.strip() for text in texts for line in text.splitlines()}
+        texts |= {line for line in lines if len(line) >= PART_LENGTH_MIN}
+        self._values = [text.encode() for text in texts if text]
+        self._pending = b""
+        self._covered = 0  # leading bytes of _pending that an earlier mask already replaced
+
+    def feed(self, chunk: bytes) -> bytes:
+        """Returns masked output, holding back only a tail that could start a secret."""
+        if not self._values:
+            return chunk
+        data = self._pending + chunk
+        cut = min(_partial_start(data, value) for value in self._values)
+        output, self._covered = self._replace(data, self._covered, cut)
+        self._pending = data[cut:]
+        return output
+
+    def flush(self) -> bytes:
+        """Ends the stream and returns the tail that was held back."""
+        output, self._covered = self._replace(self._pending, self._covered, len(self._pending))
+        self._pending = b""
+        return output
+
+    def mask(self, text: str) -> str:
+        """Masks a complete text, independently of the stream."""
+        data = text.encode("utf-8", "replace")
+        return self._replace(data, 0, len(data))[0].decode()
+
+    def _replace(self, data: bytes, position: int, cut: int) -> tuple[bytes, int]:
+        """Returns data[position:cut] masked, and how far the last mask extends beyond the cut."""
+        parts = []
+        for start, end in sorted(self._matches(data, cut)):
+            if start >= position:  # overlapping matches share one mask
+                parts += [data[position:start], MASK]
+            position = max(position, end)
+        parts.append(data[position:cut])
+        return b"".join(parts), max(0, position - cut)
+
+    def _matches(self, data: bytes, cut: int) -> Iterator[tuple[int, int]]:
+        for value in self._values:
+            start = -1
+            while 0 <= (start := data.find(value, start + 1)) < cut:
+                yield start, start + len(value)
+
+
+class Revealed:
+    """The secrets that handlers in this process have read.
+
+    They stay masked after their attempt, because a cache or a connection pool may keep them.
+
+    Attributes:
+        masker: None until a secret is read.
+    """
+
+    def __init__(self) -> None:
+        self.masker: Masker | None = None
+        self._values: dict[str, None] = {}
+        self._lock = threading.Lock()
+
+    def add(self, value: str) -> None:
+        with self._lock:
+            is_new = self._values.pop(value, True)
+            self._values[value] = None
+            if len(self._values) > REVEALED_MAX:
+                del self._values[next(iter(self._values))]
+            if is_new:
+                self.masker = Masker(form for each in self._values for form in _quoted(each))
+
+    def mask(self, text: str) -> str:
+        """Masks a complete text, which must be encodable as UTF-8."""
+        return text if self.masker is None else self.masker.mask(text)
+
+
+revealed = Revealed()
+
+
+class RevealedMasker(Masker):
+    """Masks the revealed secrets in one stream, including those that are read while it is open."""
+
+    def feed(self, chunk: bytes) -> bytes:
+        if revealed.masker is not None:
+            self._values = revealed.masker._values
+        return super().feed(chunk)
+
+
+def _quoted(value: str) -> tuple[str, ...]:
+    """A value, and its escaped forms in `repr` and JSON, which error messages often use."""
+    return value, repr(value)[1:-1], json.dumps(value)[1:-1]
+
+
+def _partial_start(data: bytes, value: bytes) -> int:
+    """The offset of the longest tail of `data` that is an incomplete `value`."""
+    start = max(-1, len(data) - len(value))
+    while (start := data.find(value[0], start + 1)) >= 0:
+        if value.startswith(memoryview(data)[start:]):
+            return start
+    return len(data)
