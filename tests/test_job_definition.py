@@ -59,6 +59,7 @@ SAMPLES = {
         "jitter": "74s",
         "max_runs": 12,
         "keep_runs": 7,
+        "uncounted_drains": 4,
         "must_succeed_within": "75s",
         "start_deadline": "76s",
         "max_concurrent_runs": 13,

@@ -407,6 +407,8 @@ class Job:
         occurrence_run_count: Output only. The number of occurrences that ran or were covered.
         description: What the job is for. At most 1,024 characters.
         keep_runs: The number of finished runs to keep, up to 10,000. 0 for the cluster's default.
+        uncounted_drains: How many attempts of a run, up to 100, a worker's drain may stop without
+            counting toward `max_attempts`.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that
             finished last.
         payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
@@ -473,6 +475,7 @@ class Job:
     last_run_state: RunState | None = None
     last_run_time: datetime | None = None
     payload_hidden: bool = False
+    uncounted_drains: int = 0
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -606,7 +609,7 @@ class Run:
         state_reason: Why it failed, was cancelled or is still waiting.
         cause: Why it was created.
         nominal_time: The instant that the schedule names. None for a triggered run.
-        due_time: The nominal time plus jitter, or the time of the trigger.
+        due_time: The nominal time plus jitter, or the time that the trigger asked for.
         attempts: Oldest first. Only the newest 20 finished attempts are kept.
         progress: The handler's last reported progress, 0 to 1.
         result: What the handler returned. See `result_json`.
@@ -624,7 +627,8 @@ class Run:
         end_time: When it reached a final state. None until then.
         revision: The log index of the last entry that changed it.
         attempt_count: The number of attempts used so far.
-        max_attempts: Its attempt limit.
+        max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
+        uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
         event: The event that it delivers, if its job is a subscription.
@@ -666,6 +670,7 @@ class Run:
     hand_retry_count: int = 0
     start_deadline_time: datetime | None = None
     output_dropped: bool = False
+    uncounted_drains_left: int = 0
 
     @property
     def job(self) -> str:

@@ -33,6 +33,7 @@ def definition(sim, name):
         concurrency_key=choice(("", "", "", "shared")),
         start_deadline=choice((None, None, None, timedelta(seconds=2))),
         after=choice(((), (After(JOBS[0], "ANY"),))) if name == JOBS[-1] else (),
+        uncounted_drains=choice((0, 0, 1)),
         retry_policy=RetryPolicy(
             max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
         ),
@@ -52,6 +53,10 @@ async def edit(sim, job):
 async def trigger(sim, job):
     payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.3 else None
     await sim.client.trigger(job, payload=payload)
+
+
+async def trigger_later(sim, job):
+    await sim.client.trigger(job, delay=sim.rng.choice((0.05, 1, 4)))
 
 
 async def trigger_many(sim, job):
@@ -120,6 +125,6 @@ async def drain_worker(sim, job):
 
 ACTIONS = (
     *(edit, trigger, trigger_many) * 2,
-    *(retry, retry_all, cancel, cancel_all),
+    *(trigger_later, retry, retry_all, cancel, cancel_all),
     *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
 )

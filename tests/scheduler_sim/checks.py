@@ -45,7 +45,7 @@ class ExecutedAsRecorded(Check):
             "queue": (context.queue, run.template.queue),
             "worker": (start.worker.id, run.lease.worker_id),
             "attempt": (context.attempt, run.lease.attempt),
-            "max_attempts": (context.max_attempts, run.template.retry.max_attempts),
+            "max_attempts": (context.max_attempts, run.max_attempts),
             "checkpoint": (context.checkpoint, run.checkpoint),
             "idempotency key": (context.idempotency_key, idempotency_key(run)),
         }
@@ -63,7 +63,7 @@ class ExecutedAsRecorded(Check):
 
 
 class StartsWithinAttempts(Check):
-    """Each manual retry gives a run all its attempts again."""
+    """Each manual retry gives a run all its attempts again, and each uncounted drain one more."""
 
     def __init__(self, sim):
         super().__init__(sim)
@@ -75,7 +75,9 @@ class StartsWithinAttempts(Check):
         assert lease not in self._leases, f"{start.run} started twice with token {start.token}"
         self._leases.add(lease)
         run = self.history.grants[lease].run
-        key, allowed = (idempotency_key(run), run.hand_retry_count), run.template.retry.max_attempts
+        key = idempotency_key(run), run.hand_retry_count
+        drains = sum(attempt.error_kind == "draining" for attempt in run.attempts)
+        allowed = run.template.retry.max_attempts + min(drains, run.template.uncounted_drains)
         self._starts[key] += 1
         count = self._starts[key]
         assert count <= allowed, f"{run.name} started {count} times with max_attempts {allowed}"
@@ -117,6 +119,21 @@ class TokensRise(Check):
         before = self._leases.get(run.name, (0, ""))
         assert now == before or now[0] > before[0], f"{run.name} went from {before} to {now}"
         self._leases[run.name] = now
+
+
+class LaterRunsWait(Check):
+    """A run that was triggered for later is not granted early, and is not counted as queued."""
+
+    def run_changed(self, run):
+        if run.lease is not None:
+            assert run.lease.grant_time_ms >= run.due_time_ms, f"{run.name} was granted early"
+
+    def tick(self):
+        state = self.history.state
+        for own in state.run_indexes.values() if state else ():
+            runs = [state.runs[name] for name in own.pending]
+            later = sum(run.origin.is_deferred and run.due_time_ms > state.time_ms for run in runs)
+            assert own.queued(state.time_ms) == len(runs) - later, f"{own.name} is miscounted"
 
 
 class NoAlarm(Check):
@@ -201,6 +218,7 @@ CHECKS = (
     StartsWithinAttempts,
     LeaseCoversAttempt,
     TokensRise,
+    LaterRunsWait,
     NoAlarm,
     EveryRunEnds,
     EveryJobFiresAgain,

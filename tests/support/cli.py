@@ -249,9 +249,10 @@ class FakeClient:
         return make_job(self._full(name))
 
     def trigger(
-        self, name: str, *, payload: bytes | None = None, request_id: str | None = None
+        self, name: str, *, payload: bytes | None = None, request_id: str | None = None, **when: Any
     ) -> Run:
-        self._note("trigger", name, payload=payload, request_id=request_id)
+        when = {key: value for key, value in when.items() if value is not None}
+        self._note("trigger", name, payload=payload, request_id=request_id, **when)
         return make_run(f"{self._full(name)}/manual-{request_id}", state=RunState.PENDING)
 
     def preview(

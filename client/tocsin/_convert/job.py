@@ -60,6 +60,7 @@ _COMMON = (
     *("catchup_limit", "max_runs", "keep_runs", "max_concurrent_runs", "concurrency_key"),
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
+    "uncounted_drains",
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -198,6 +199,7 @@ def from_job(message: job_pb2.Job) -> Job:
         active_run_count=message.active_run_count,
         max_runs=message.max_runs,
         keep_runs=message.keep_runs,
+        uncounted_drains=message.uncounted_drains,
         finished=message.finished,
         occurrence_run_count=message.occurrence_run_count,
         start_deadline=optional_duration(message, "start_deadline"),

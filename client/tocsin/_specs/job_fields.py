@@ -310,6 +310,13 @@ ATTRIBUTE_FIELDS = (
         repeated=True,
     ),
     Field(
+        "uncounted_drains",
+        Number(1, 100),
+        "Do not count up to N attempts of a run that a worker's drain stops.",
+        attribute="uncounted_drains",
+        default="every attempt counts",
+    ),
+    Field(
         "lease",
         DURATION,
         "How long a worker keeps a run without a heartbeat.",

@@ -143,6 +143,13 @@ def new_request_id() -> str:
     return secrets.token_urlsafe(16)
 
 
+def request_id_or_new(given: object) -> str:
+    """The caller's request ID, or a new one if it is None or empty."""
+    if given is not None and not isinstance(given, str | bytes):
+        raise TypeError(f"request_id: got {type(given).__name__}, expected a str such as 'order-7'")
+    return (given.decode() if isinstance(given, bytes) else given) or new_request_id()
+
+
 def out_of_time(
     failures: Sequence[Failure], *, what: str, timeout: float | None, request_id: str | None
 ) -> ApiError:

@@ -29,7 +29,7 @@ from tocsin.cli._worker_options import (
     worker_options,
 )
 from tocsin.cli.worker_http import http_, notify
-from tocsin.errors import Unavailable
+from tocsin.errors import ApiError, Unavailable
 from tocsin.types import WorkerInfo
 
 if TYPE_CHECKING:
@@ -181,8 +181,9 @@ def drain(
     """Ask workers to stop taking runs, finish their current runs, and exit with code 0.
 
     This is the remote equivalent of SIGTERM, and it survives leader changes. To use a drained
-    worker again, restart it. A run stopped by --deadline uses up an attempt and follows its job's
-    retry policy. Exits with 12 if workers remain after --wait-timeout.
+    worker again, restart it. A run stopped by --deadline uses up an attempt, unless its job sets
+    --uncounted-drains, and follows its job's retry policy. Runs on their last attempt are named on
+    stderr. Exits with 12 if workers remain after --wait-timeout.
 
     \b
     Examples:
@@ -195,6 +196,8 @@ def drain(
     if instance and len(workers) > 1:
         raise click.UsageError("--instance is for one worker, but several were given")
     with settings.client() as client:
+        # Read first, because a short deadline ends the runs at once.
+        last = [] if deadline is None else _last_attempts(client, workers)
         told = {
             each.instance_id: each
             for name in workers
@@ -202,6 +205,8 @@ def drain(
                 name, instance_id=instance or "", reason=reason, deadline=deadline
             )
         }
+        for line in last:
+            _output.note(line)
         left = _left(client, told, wait_timeout) if wait else []
     if not told:
         _output.note("the workers have already disconnected")
@@ -220,6 +225,22 @@ def drain(
     )
     if left:
         ctx.exit(EXIT_NOT_FINISHED)
+
+
+def _last_attempts(client: Client, workers: Sequence[str]) -> list[str]:
+    """Warnings about the runs of these workers that would fail for good if a drain stopped them."""
+    try:
+        return [
+            f"{run.name} is on its last attempt ({run.attempt_count} of {run.max_attempts}) on "
+            f"{run.attempts[-1].worker_id}, and fails if the deadline stops it"
+            for run in client.list_runs(filter="state=LEASED")
+            if run.attempts
+            and run.attempts[-1].worker_id in workers
+            and run.attempt_count >= run.max_attempts
+            and not (run.uncounted_drains_left or run.cancel_requested)
+        ]
+    except ApiError as error:
+        return [f"cannot list the runs that are on their last attempt: {error.message}"]
 
 
 def _left(

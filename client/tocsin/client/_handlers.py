@@ -50,6 +50,7 @@ class JobFields(TypedDict, total=False):
     must_succeed_within: timedelta | None
     max_runs: int
     keep_runs: int
+    uncounted_drains: int
     start_deadline: timedelta | None
     max_concurrent_runs: int
     concurrency_key: str

@@ -6,16 +6,17 @@ import asyncio
 import collections
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from tocsin import _convert
 from tocsin._items import items
 from tocsin._tracing import propagation
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._handlers import JobFields, job_of
+from tocsin.client._later import trigger_later
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
@@ -65,7 +66,7 @@ class JobCalls(RunCalls):
         """
         request = job_pb2.CreateJobRequest(
             job=_convert.to_job(job),
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
@@ -116,7 +117,7 @@ class JobCalls(RunCalls):
         request = job_pb2.UpdateJobRequest(
             job=_convert.to_job(wanted),
             allow_missing=True,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
@@ -203,7 +204,7 @@ class JobCalls(RunCalls):
             >>> [result.ok for result in client.apply_jobs(jobs)]
             [True, True, False]
         """
-        request_id = request_id or new_request_id()
+        request_id = request_id_or_new(request_id)
         results: list[JobResult] = []
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
         try:
@@ -318,7 +319,7 @@ class JobCalls(RunCalls):
             name=name,
             etag=etag,
             cancel_active_runs=cancel_active_runs,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)
 
@@ -338,7 +339,7 @@ class JobCalls(RunCalls):
             False
         """
         request = job_pb2.PauseJobRequest(
-            name=name, note=note, request_id=request_id or new_request_id()
+            name=name, note=note, request_id=request_id_or_new(request_id)
         )
         response = await self._pool.call(lambda s: s.jobs.PauseJob, request, within=self.timeout)
         return _convert.from_job(response.job)
@@ -349,14 +350,20 @@ class JobCalls(RunCalls):
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.ResumeJobRequest(name=name, request_id=request_id or new_request_id())
+        request = job_pb2.ResumeJobRequest(name=name, request_id=request_id_or_new(request_id))
         response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
     async def trigger(
-        self, name: str, *, payload: bytes | None = None, request_id: str | None = None
+        self,
+        name: str,
+        *,
+        payload: bytes | None = None,
+        request_id: str | None = None,
+        at: datetime | None = None,
+        delay: timedelta | str | float | None = None,
     ) -> AsyncTriggeredRun:
-        """Creates a run now, even if the job is paused. Call `wait` on the result for its outcome.
+        """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
         Concurrent triggers share one stream to the leader, and each gets its own result. A
         handler's failure is not raised here; `wait(check=True)` raises it as `RunFailed`.
@@ -365,15 +372,20 @@ class JobCalls(RunCalls):
             payload: Replaces the job's payload for this run. See `Job.json`.
             request_id: Names the run `manual-<request_id>`. For 24 hours, repeating the call with
                 the same ID creates no second run. Default: a random ID.
+            at: The run waits until this aware time, at most 366 days ahead. If the time has passed,
+                the run is due at once. `cancel_runs` cancels a waiting run.
+            delay: The run waits this long: a timedelta, text such as `1h30m`, or seconds. At most
+                366 days. A repeated call keeps the first due time.
 
         Raises:
             NotFound: The job does not exist.
             InvalidArgument: The name or request ID is invalid, the ID was used for a different
-                request, or the payload is too large.
+                request, the payload is too large, or `at` or `delay` is out of range.
             NotAllowed: The token is invalid or lacks the operator role, or the editor role if
                 `payload` is given.
             Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
-            FailedPrecondition: The cluster's state does not allow the call; see `reason`.
+            FailedPrecondition: The cluster's state does not allow the call; see `reason`. `at` and
+                `delay` need every node to run 0.3.0 or later (`SCHEMA_TOO_OLD`).
             Unavailable: No node was reachable within the timeout.
             NoLeader: The cluster had no leader within the timeout.
             DeadlineExceeded: No response arrived within the timeout. The run may exist, so repeat
@@ -381,7 +393,8 @@ class JobCalls(RunCalls):
             OutcomeUnknown: The leader or connection was lost. The run may exist, so repeat the call
                 with the error's `request_id`.
             ConfigError: The process was forked after its parent had made a call.
-            TypeError: `payload` is not bytes.
+            TypeError: An argument has the wrong type, such as a `payload` that is not bytes.
+            ValueError: `at` has no time zone, `delay` is not a duration, or both are given.
 
         Example:
             >>> run = client.trigger("report", payload=Job.json(region="eu"), request_id="order-7")
@@ -393,11 +406,14 @@ class JobCalls(RunCalls):
         request = job_pb2.TriggerJobRequest(
             name=name,
             payload_override=None if payload is None else _convert.to_payload(payload),
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         if trace := propagation.current():
             request.traceparent, request.tracestate = trace
-        run = await self._triggers.trigger(request, within=self.timeout)
+        if at is None and delay is None:
+            run = await self._triggers.trigger(request, within=self.timeout)
+        else:
+            run = await trigger_later(self._pool, request, at, delay, within=self.timeout)
         return AsyncTriggeredRun._read(run, self)
 
     async def trigger_many(
@@ -430,7 +446,7 @@ class JobCalls(RunCalls):
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
             return await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
 
-        return await trigger_all(self, send, wanted, request_id or new_request_id())
+        return await trigger_all(self, send, wanted, request_id_or_new(request_id))
 
     async def preview(
         self,
@@ -616,7 +632,7 @@ class JobCalls(RunCalls):
             max_concurrent_runs=max_concurrent_runs,
             again=again,
             validate_only=validate_only,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
@@ -642,9 +658,7 @@ class JobCalls(RunCalls):
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.CancelBackfillRequest(
-            name=name, request_id=request_id or new_request_id()
-        )
+        request = job_pb2.CancelBackfillRequest(name=name, request_id=request_id_or_new(request_id))
         response = await self._pool.call(
             lambda s: s.jobs.CancelBackfill, request, within=self.timeout
         )

@@ -344,6 +344,7 @@ class Job(_message.Message):
     LAST_RUN_TIME_FIELD_NUMBER: _builtins.int
     PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
     KEEP_RUNS_FIELD_NUMBER: _builtins.int
+    UNCOUNTED_DRAINS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -430,6 +431,10 @@ class Job(_message.Message):
     keep_runs: _builtins.int
     """The number of finished runs to keep, 1 to 10,000. The cluster's `limits.run_retention` and
     `limits.finished_runs` still apply. Default: `limits.runs_per_job`.
+    """
+    uncounted_drains: _builtins.int
+    """How many attempts of a run may be stopped by a worker's drain without counting, 0 to 100. Each
+    raises the run's `max_attempts` by one, and is retried without a backoff. Default: 0.
     """
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
@@ -587,10 +592,11 @@ class Job(_message.Message):
         last_run_time: _timestamp_pb2.Timestamp | None = ...,
         payload_hidden: _builtins.bool = ...,
         keep_runs: _builtins.int = ...,
+        uncounted_drains: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "start_deadline", b"start_deadline", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1252,6 +1258,83 @@ class TriggerJobResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TriggerJobResponse: _TypeAlias = TriggerJobResponse  # noqa: Y015
+
+@_typing.final
+class TriggerJobLaterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DUE_TIME_FIELD_NUMBER: _builtins.int
+    DELAY_FIELD_NUMBER: _builtins.int
+    TRACEPARENT_FIELD_NUMBER: _builtins.int
+    TRACESTATE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    payload_override: _builtins.bytes
+    """Replaces the job's payload for this run, as in `TriggerJobRequest`."""
+    request_id: _builtins.str
+    """Required. Names the run, as in `TriggerJobRequest`. A repeated request keeps the first due time."""
+    traceparent: _builtins.str
+    """W3C trace context, as in `TriggerJobRequest`."""
+    tracestate: _builtins.str
+    """Accompanies `traceparent`, as in `TriggerJobRequest`."""
+    @_builtins.property
+    def due_time(self) -> _timestamp_pb2.Timestamp:
+        """The run is due at this time, or at once if it has passed."""
+
+    @_builtins.property
+    def delay(self) -> _duration_pb2.Duration:
+        """The run is due this long after its creation. Whole milliseconds, and not negative."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        payload_override: _builtins.bytes | None = ...,
+        request_id: _builtins.str = ...,
+        due_time: _timestamp_pb2.Timestamp | None = ...,
+        delay: _duration_pb2.Duration | None = ...,
+        traceparent: _builtins.str = ...,
+        tracestate: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
+    _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
+    _WhichOneofReturnType_when: _TypeAlias = _typing.Literal["due_time", "delay"]  # noqa: Y015
+    _WhichOneofArgType_when: _TypeAlias = _typing.Literal["when", b"when"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__payload_override) -> _WhichOneofReturnType__payload_override | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_when) -> _WhichOneofReturnType_when | None: ...
+
+Global___TriggerJobLaterRequest: _TypeAlias = TriggerJobLaterRequest  # noqa: Y015
+
+@_typing.final
+class TriggerJobLaterResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def run(self) -> _run_pb2.Run:
+        """The current state of the run."""
+
+    def __init__(
+        self,
+        *,
+        run: _run_pb2.Run | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TriggerJobLaterResponse: _TypeAlias = TriggerJobLaterResponse  # noqa: Y015
 
 @_typing.final
 class PreviewFireTimesRequest(_message.Message):

@@ -76,6 +76,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobResponse.FromString,
                 _registered_method=True)
+        self.TriggerJobLater = channel.unary_unary(
+                '/tocsin.v1.JobService/TriggerJobLater',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.FromString,
+                _registered_method=True)
         self.TriggerJobs = channel.unary_unary(
                 '/tocsin.v1.JobService/TriggerJobs',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobsRequest.SerializeToString,
@@ -188,6 +193,14 @@ class JobServiceServicer(object):
 
     def TriggerJob(self, request, context):
         """Creates a run now, regardless of the schedule.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TriggerJobLater(self, request, context):
+        """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
+        other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -308,6 +321,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.TriggerJob,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobResponse.SerializeToString,
+            ),
+            'TriggerJobLater': grpc.unary_unary_rpc_method_handler(
+                    servicer.TriggerJobLater,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.SerializeToString,
             ),
             'TriggerJobs': grpc.unary_unary_rpc_method_handler(
                     servicer.TriggerJobs,
@@ -578,6 +596,33 @@ class JobService(object):
             '/tocsin.v1.JobService/TriggerJob',
             tocsin_dot_v1_dot_job__pb2.TriggerJobRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.TriggerJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TriggerJobLater(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/TriggerJobLater',
+            tocsin_dot_v1_dot_job__pb2.TriggerJobLaterRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.TriggerJobLaterResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -59,6 +59,10 @@ class JobServiceStub:
     """
     TriggerJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobRequest, _job_pb2.TriggerJobResponse]
     """Creates a run now, regardless of the schedule."""
+    TriggerJobLater: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobLaterRequest, _job_pb2.TriggerJobLaterResponse]
+    """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
+    other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+    """
     TriggerJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]
     """Triggers many runs. A rejected trigger does not affect the others."""
     StreamTriggers: _grpc.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]
@@ -116,6 +120,10 @@ class JobServiceAsyncStub(JobServiceStub):
     """
     TriggerJob: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobRequest, _job_pb2.TriggerJobResponse]  # type: ignore[assignment]
     """Creates a run now, regardless of the schedule."""
+    TriggerJobLater: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobLaterRequest, _job_pb2.TriggerJobLaterResponse]  # type: ignore[assignment]
+    """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
+    other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+    """
     TriggerJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]  # type: ignore[assignment]
     """Triggers many runs. A rejected trigger does not affect the others."""
     StreamTriggers: _aio.StreamStreamMultiCallable[_job_pb2.StreamTriggersRequest, _job_pb2.StreamTriggersResponse]  # type: ignore[assignment]
@@ -218,6 +226,16 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.TriggerJobResponse, _abc.Awaitable[_job_pb2.TriggerJobResponse]]:
         """Creates a run now, regardless of the schedule."""
+
+    @_abc_1.abstractmethod
+    def TriggerJobLater(
+        self,
+        request: _job_pb2.TriggerJobLaterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.TriggerJobLaterResponse, _abc.Awaitable[_job_pb2.TriggerJobLaterResponse]]:
+        """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
+        other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+        """
 
     @_abc_1.abstractmethod
     def TriggerJobs(

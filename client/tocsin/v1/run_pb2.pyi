@@ -196,7 +196,7 @@ class Event(_message.Message):
     attempt: _builtins.int
     """The number of attempts that the run had used."""
     max_attempts: _builtins.int
-    """The run's attempt limit."""
+    """The run's attempt limit: the job's, plus one for each uncounted drain so far."""
     fencing_token: _builtins.int
     """The fencing token of that attempt."""
     error_kind: _builtins.str
@@ -266,6 +266,7 @@ class Run(_message.Message):
     HAND_RETRY_COUNT_FIELD_NUMBER: _builtins.int
     START_DEADLINE_TIME_FIELD_NUMBER: _builtins.int
     OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
+    UNCOUNTED_DRAINS_LEFT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -315,6 +316,8 @@ class Run(_message.Message):
     """The result, or the error message of the last attempt, was dropped to keep the history within
     `limits.total_outputs`.
     """
+    uncounted_drains_left: _builtins.int
+    """How many more attempts a drain may stop without counting. See `Job.uncounted_drains`."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run."""
@@ -392,10 +395,11 @@ class Run(_message.Message):
         hand_retry_count: _builtins.int = ...,
         start_deadline_time: _timestamp_pb2.Timestamp | None = ...,
         output_dropped: _builtins.bool = ...,
+        uncounted_drains_left: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

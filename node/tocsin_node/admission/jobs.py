@@ -59,6 +59,7 @@ LABELS_MAX = 32
 LABEL_CHARS_MAX = 63
 ERROR_KINDS_MAX = 32
 KEEP_RUNS_MAX = 10_000
+UNCOUNTED_DRAINS_MAX = 100
 MAX_RUNS_MAX = 1_000_000_000
 CONCURRENT_MAX = 1_000_000
 START_DEADLINE_MS_MAX = 31 * DAY_MS
@@ -175,6 +176,7 @@ def job_spec(
         exclusions=exclusions(job.exclusions, job.name, f"{field}.exclusions", faults),
         on_excluded=on_excluded(job.on_excluded, job.exclusions, f"{field}.on_excluded", faults),
         keep_runs=_keep_runs(job.keep_runs, f"{field}.keep_runs", faults),
+        uncounted_drains=_drains(job.uncounted_drains, f"{field}.uncounted_drains", faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),
         start_deadline_ms=_start_deadline(job, field, faults),
         max_concurrent_runs=_concurrent(
@@ -423,6 +425,12 @@ def _priority(job: job_pb2.Job, field: str, faults: Violations) -> int:
 def _keep_runs(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= KEEP_RUNS_MAX:
         faults.expected(field, value, f"1 to {KEEP_RUNS_MAX}, or 0 for the cluster's default")
+    return value
+
+
+def _drains(value: int, field: str, faults: Violations) -> int:
+    if not 0 <= value <= UNCOUNTED_DRAINS_MAX:
+        faults.expected(field, value, f"0 to {UNCOUNTED_DRAINS_MAX}")
     return value
 
 

@@ -179,6 +179,9 @@ class TriggerJob(Command, frozen=True, tag=7):
     name: str
     payload: bytes | None
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
+    # The run is due after the delay, counted from the entry's time, and not before `at_time_ms`.
+    delay_ms: Annotated[int, Since(6)] = 0
+    at_time_ms: Annotated[int, Since(6)] = 0
 
 
 class Fire(Command, frozen=True, tag=8):

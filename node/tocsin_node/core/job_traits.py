@@ -58,6 +58,7 @@ TRAITS = {
     "notify": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE,
     "description": Trait.NONE,
     "keep_runs": Trait.NONE,
+    "uncounted_drains": Trait.EXECUTION,
 }
 
 

@@ -282,6 +282,7 @@ class JobSpec(Record, frozen=True):
     notify: Notify | None = None  # it is a subscription; see notices.py
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished ones; 0: `Limits.runs_per_job`
+    uncounted_drains: Annotated[int, Since(6)] = 0  # per run
 
 
 class AlertState(Record, frozen=True):
@@ -393,6 +394,11 @@ class Origin(Record, frozen=True):
     event: Event | None = None  # what it tells of, as a run of a subscription
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
 
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the run was triggered for a later time."""
+        return self.due_time_ms > self.create_time_ms and self.cause is Cause.TRIGGER
+
 
 class RunProgress(Record, frozen=True):
     """How far a run is; one object for the runs that one entry brings there alike."""
@@ -413,6 +419,7 @@ class RunProgress(Record, frozen=True):
     refused_count: int = 0  # reports refused because their token was stale
     refused: tuple[RefusedReport, ...] = ()  # the last few
     hand_retry_count: int = 0  # times it was made to wait again after its end
+    drain_count: Annotated[int, Since(6)] = 0  # uncounted drains; each allows one more attempt
 
 
 class Run(Record, frozen=True):
@@ -486,6 +493,14 @@ class Run(Record, frozen=True):
     @property
     def attempt_count(self) -> int:
         return self.stage.attempt_count
+
+    @property
+    def max_attempts(self) -> int:
+        return self.template.retry.max_attempts + self.stage.drain_count
+
+    @property
+    def uncounted_drains_left(self) -> int:
+        return self.template.uncounted_drains - self.stage.drain_count
 
     @property
     def last_token(self) -> int:

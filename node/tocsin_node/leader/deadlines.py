@@ -62,6 +62,11 @@ class Deadlines(LeaderLoop):
             heapq.heappush(self._due, (deadline_ms, name))
             if self._due[0] == (deadline_ms, name):
                 self._wake.set()
+            # Entries of cancelled runs would otherwise stay until their time, up to a year ahead.
+            if len(self._due) > 2 * len(state.waiting) + BATCH_MAX:
+                live = sorted(each for each in self._due if each[1] in state.waiting)
+                latest = {run: ms for ms, run in live}
+                self._due = sorted((ms, run) for run, ms in latest.items())
 
     async def _pass(self) -> None:
         """Proposes the end of what is overdue, or sleeps until something may be."""

@@ -63,6 +63,7 @@ _ROWS = (
     Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/TriggerJobLater", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/TriggerJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.OPERATOR)),
     Method(
         "JobService/StreamTriggers", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.OPERATOR)

@@ -21,7 +21,7 @@ ALLOWED = {
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",
         ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
-            CancelBackfill CancelRuns RetryRuns""",
+            TriggerJobLater CancelBackfill CancelRuns RetryRuns""",
         ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("worker:red",): "Session AdvanceFence",

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import click
 
 from tocsin._specs.payload import check_own
+from tocsin._specs.times import in_zone, shown_instant
 from tocsin._tracing import propagation
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import PAYLOAD
@@ -19,7 +20,7 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._runs import exit_code, print_run, wait_for
-from tocsin.cli._values import DURATION, usage_errors
+from tocsin.cli._values import DURATION, INSTANT, usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job._summary import (
     summary,
@@ -113,13 +114,22 @@ def _show_change(settings: Settings, job: Job, verb: str) -> None:
     )
 
 
-@click.command(short_help="Run a job now.")
+@click.command(short_help="Run a job now or later.")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
     help="Replace the job's whole payload for this run; @- reads stdin.",
+)
+@click.option(
+    "--at",
+    type=INSTANT,
+    metavar="TIME",
+    help="Run at this time, such as 2026-11-29T07:00Z or '2026-11-29 08:00 Europe/Berlin'.",
+)
+@click.option(
+    "--delay", type=DURATION, metavar="DURATION", help="Run after this long, at most 366d."
 )
 @click.option(
     "--request-id",
@@ -147,24 +157,36 @@ def trigger(
     *,
     name: str,
     payload: bytes | None,
+    at: datetime | None,
+    delay: timedelta | None,
     request_id: str | None,
     wait: bool,
     wait_timeout: timedelta | None,
 ) -> None:
-    """Run a job now, regardless of its schedule, and print the run.
+    """Run a job now or later, regardless of its schedule, and print the run.
 
     \b
     Examples:
       tocsin job trigger hello
+      tocsin job trigger hello --delay 2h
       tocsin job trigger billing/report --payload '{"region": "us"}' --wait --wait-timeout 5m
     """
     if wait_timeout is not None and not wait:
         raise click.UsageError("--wait-timeout needs --wait")
+    if at is not None and delay is not None:
+        raise click.UsageError("give --at or --delay, not both")
+    if at is not None and at.tzinfo is None:
+        raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
+    at = at and in_zone(at, None, option="--at")
     with settings.client() as client:
         if payload is not None:
             check_own(client.get_job(name), payload)
         with propagation.from_environment():
-            run: Run = client.trigger(name, payload=payload, request_id=request_id)
+            run: Run = client.trigger(
+                name, payload=payload, request_id=request_id, at=at, delay=delay
+            )
+        if run.due_time is not None and (at is not None or delay is not None):
+            _output.note(f"due at {shown_instant(run.due_time)}")
         if missing := missing_worker(client, run):
             _output.note(missing)
         if wait:

@@ -167,6 +167,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("overlap", job.overlap_policy.lower()),
             ("misfire", misfire),
             ("retry", _shown_retry(job.retry_policy or RetryPolicy())),
+            *([("uncounted drains", str(job.uncounted_drains))] if job.uncounted_drains else []),
             ("lease", shown_duration(job.lease_duration)),
             ("attempt timeout", shown_duration(job.attempt_timeout)),
             ("jitter", shown_duration(job.jitter)),

@@ -365,6 +365,9 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
     if command.trace is not None:
         begins = replace(begins[0], trace=command.trace), begins[1]
+    if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:
+        origin = replace(begins[0], due_time_ms=due_ms)
+        begins = origin, first_stage(origin)
     run = new_run(job, name, *begins)
     put_run(state, run)
     checks.remember(state, command.request, name)

@@ -33,6 +33,7 @@ RELEASES_MAX = 3  # further assignments given back unstarted use an attempt each
 RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest wait that a handler can ask for
 ATTEMPTS_KEPT = 20  # finished attempts in a run's record
 REFUSED_KEPT = 5  # refused reports in a run's record
+DRAINING = "draining"  # the error kind of an attempt that a drain stopped
 
 # Looking up a member of an enumeration costs more than what is done with it.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
@@ -209,11 +210,20 @@ def after_failure(
     if not retryable or failed.error_kind in policy.non_retryable_errors:
         why = f"{cause}: not retryable"
         return finish(run, RunState.FAILED, now_ms=state.time_ms, index=index, reason=why)
-    if run.attempt_count >= policy.max_attempts:
-        why = f"{cause}: {run.attempt_count} of {policy.max_attempts} attempts used"
+    if failed.error_kind == DRAINING and run.uncounted_drains_left > 0:
+        return changed(
+            run,
+            state=RunState.RETRY_WAIT,
+            ready_time_ms=state.time_ms,
+            reason=cause,
+            drain_count=run.stage.drain_count + 1,
+        )
+    if run.attempt_count >= run.max_attempts:
+        why = f"{cause}: {run.attempt_count} of {run.max_attempts} attempts used"
         return finish(run, RunState.FAILED, now_ms=state.time_ms, index=index, reason=why)
     asked_ms = min(retry_after_ms, RETRY_AFTER_MS_MAX)
-    wait_ms = max(backoff_ms(policy, attempt=run.attempt_count, run=run.name), asked_ms)
+    counted = run.attempt_count - run.stage.drain_count
+    wait_ms = max(backoff_ms(policy, attempt=counted, run=run.name), asked_ms)
     return changed(
         run, state=RunState.RETRY_WAIT, ready_time_ms=state.time_ms + wait_ms, reason=cause
     )

@@ -98,7 +98,8 @@ def _has_room(state: State, name: str, event: Event) -> bool:
 
     From schema 6 it has room of its own while pending runs are full, and all of it for alerts.
     """
-    unfinished = len(state.pending.get(name, ())) + len(state.active.get(name, ()))
+    own = state.run_indexes.get(name)
+    unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
     if unfinished >= WAITING_MAX:
         return False
     if state.schema >= 6 and (unfinished < RESERVED or event.kind is EventKind.ALERT_RAISED):
@@ -123,7 +124,7 @@ def _tell(state: State, kind: EventKind, run: Run) -> None:
         state.index,
         state.time_ms,
         run.attempt_count,
-        run.template.retry.max_attempts,
+        run.max_attempts,
         last.token if last is not None else 0,
         (last.error_kind or str(last.outcome)) if last is not None and failed else "",
         last.error_message[:ERROR_CHARS_MAX] if last is not None and failed else "",

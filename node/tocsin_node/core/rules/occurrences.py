@@ -220,13 +220,13 @@ def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
     Returns:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
-    policy = job.template.overlap
-    if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and len(own.pending) < QUEUE_ALL_MAX):
+    policy, queued = job.template.overlap, own.queued(state.time_ms)
+    if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
             return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
         return ""
     if policy is Overlap.SKIP:
-        return None
+        return None if own.active or queued else ""
     if (covering := _covering(state, job, own)) is not None:
         return covering
     if policy is Overlap.CANCEL_RUNNING:

@@ -449,6 +449,7 @@ def anew(state: State, run: Run) -> Run:
         ready_time_ms=max(state.time_ms, soonest_ms),
         attempt_count=0,
         release_count=0,
+        drain_count=0,
         cancel_requested=False,
         reason="",
         end_time_ms=None,

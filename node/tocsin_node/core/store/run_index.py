@@ -15,6 +15,7 @@ import msgspec
 
 from tocsin_node.core.model import Scope, ScopeKind
 from tocsin_node.core.store.counters import LeaseCounter
+from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.ledger import Ledger
 
 OrderedSet = dict[str, None]
@@ -46,6 +47,11 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0
+    deferred: Deferred | None = None  # counts some of `pending`
+
+    def queued(self, now_ms: int) -> int:
+        """The number of pending runs, without those that were triggered for a later time."""
+        return len(self.pending) - (0 if self.deferred is None else self.deferred.count(now_ms))
 
     @property
     def scope(self) -> Scope:

@@ -12,6 +12,7 @@ from tocsin_node.core.model import (
     ScopeKind,
 )
 from tocsin_node.core.store.counters import key_name, key_scope
+from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.results import run_evicted
@@ -105,6 +106,9 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
         if stage.hand_retry_count:
             own.shuffled = True
         own.scheduled = added(own.scheduled, name) if own.scheduled else alone
+    elif origin.is_deferred:
+        own.deferred = own.deferred or Deferred()
+        own.deferred.add(origin.due_time_ms)
 
 
 def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
@@ -113,10 +117,13 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
     own.namespace.waiting -= 1
     if len(own.pending) == 1:
         own.pending = own.scheduled = ()
+        own.deferred = None
         if own.shuffled:
             own.shuffled = False
     else:
         own.pending, own.scheduled = without(own.pending, name), without(own.scheduled, name)
+        if own.deferred is not None and run.origin.is_deferred:
+            own.deferred.remove(run.origin.due_time_ms)
 
 
 def enter_leased(state: State, own: RunIndex, run: Run) -> None:

@@ -19,9 +19,10 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
         return "its job was deleted, and it is about to be cancelled"
     if run.ready_time_ms > now_ms:
         if run.state is RunState.RETRY_WAIT:
-            most = state.template_of(run).retry.max_attempts
-            attempt = f"attempt {run.attempt_count + 1} of {most}"
+            attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"
             return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
+        if run.origin.is_deferred:
+            return f"triggered for later: due at {_utc(run.ready_time_ms)}"
         return f"due at {_utc(run.ready_time_ms)}"
     if state.access.withholds(queue := state.queue_of(run), run.job):
         return missing_grant(queue, run.job)

@@ -145,6 +145,10 @@ class Placement:
     def _delay(self, ticket: Ticket, until_ms: int) -> None:
         ticket.place = DELAYED
         heappush(self._delayed, (until_ms, ticket))
+        # Tickets of cancelled runs would otherwise stay until their time, up to a year ahead.
+        if len(self._delayed) > 2 * len(self._tickets) + BATCH_MAX:
+            self._delayed = [each for each in self._delayed if each[1].place is DELAYED]
+            heapify(self._delayed)
 
     def _block(self, ticket: Ticket, scope: Scope) -> None:
         ticket.place = BLOCKED

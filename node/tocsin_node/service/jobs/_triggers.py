@@ -1,4 +1,4 @@
-"""The calls of JobService that make runs now: one, many, and as many as come on a stream.
+"""The calls of JobService that trigger runs: one, one for later, many, or a stream of them.
 
 Triggers that are here together are checked, proposed and answered together, each for itself: a
 thousand of them cost one entry of the log and not a thousand turns of everything on the way.
@@ -19,7 +19,7 @@ from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
 from tocsin_node.core.compat import for_schema
-from tocsin_node.core.model import Run, idempotency_key, namespace_of
+from tocsin_node.core.model import DAY_MS, Run, idempotency_key, namespace_of, utc_text
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -32,14 +32,17 @@ TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
 UNANSWERED_MAX = 8  # messages of one stream; while there are so many, no further one is read
 STREAMS_MAX = 1_000
+AHEAD_MS_MAX = 366 * DAY_MS
 
 log = logging.getLogger(__name__)
 
-Trigger = job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger
+Trigger = (
+    job_pb2.TriggerJobRequest | job_pb2.TriggerJobLaterRequest | job_pb2.TriggerJobsRequest.Trigger
+)
 
 
 class Triggers(ServiceBase):
-    """As much of JobService as makes runs now.
+    """The part of JobService that triggers runs.
 
     Args:
         proposer: puts triggers into the log; the replica if it is left out.
@@ -64,6 +67,15 @@ class Triggers(ServiceBase):
         if isinstance(made, RequestError):
             raise made
         return job_pb2.TriggerJobResponse(run=_convert.run(self._replica.state, made))
+
+    async def TriggerJobLater(  # noqa: N802
+        self, request: job_pb2.TriggerJobLaterRequest, context: CallContext
+    ) -> job_pb2.TriggerJobLaterResponse:
+        """A method of its own, because an older leader would ignore a new field and run at once."""
+        (made,) = await self._trigger([request], [request.request_id], [""], context)
+        if isinstance(made, RequestError):
+            raise made
+        return job_pb2.TriggerJobLaterResponse(run=_convert.run(self._replica.state, made))
 
     async def TriggerJobs(  # noqa: N802
         self, request: job_pb2.TriggerJobsRequest, context: CallContext
@@ -229,19 +241,42 @@ class Triggers(ServiceBase):
                 bytes_max=self._replica.config.limits.payload_bytes,
             )
         namespace = namespace_of(name)
+        method, when = "TriggerJob", tuple[int, ...]()
+        if isinstance(trigger, job_pb2.TriggerJobLaterRequest):
+            method, when = "TriggerJobLater", self._when(trigger, faults)
         key = self._key(
-            context, "TriggerJob", request_id, faults, name, payload, namespace=namespace
+            context, method, request_id, faults, name, payload, *when, namespace=namespace
         )
         faults.refuse_if_any()
         context.caller.require(Role.OPERATOR, namespace)
         if payload is not None:
             context.caller.require(Role.EDITOR, namespace, "to override a payload")
-        if not trigger.traceparent:
-            return commands.TriggerJob(key, name, payload)
-        # Not part of the key: a retry may come from another span.
-        trace = propagation.validated(trigger.traceparent, trigger.tracestate)
+        trace = None
+        if trigger.traceparent:
+            # Not part of the key: a retry may come from another span.
+            trace = propagation.validated(trigger.traceparent, trigger.tracestate)
+        if when:
+            self._require_schema(6)
+            return commands.TriggerJob(key, name, payload, trace, *when)
         command = commands.TriggerJob(key, name, payload, trace=trace)
-        return for_schema(command, self._replica.state.schema)
+        return command if trace is None else for_schema(command, self._replica.state.schema)
+
+    def _when(self, request: job_pb2.TriggerJobLaterRequest, faults: Violations) -> tuple[int, int]:
+        """The command's `delay_ms` and `at_time_ms`, which are the same in a repeated request."""
+        if request.HasField("delay"):
+            delay_ms = admission.duration_ms(
+                request.delay, "delay", faults, least=0, most=AHEAD_MS_MAX
+            )
+            return delay_ms, 0
+        if not request.HasField("due_time"):
+            faults.add("due_time", "set due_time or delay")
+            return 0, 0
+        at_ms = admission.time_ms(request.due_time, "due_time", faults)
+        at_ms += request.due_time.nanos % 1_000_000 > 0  # round up, so that it is never early
+        if at_ms > (last_ms := self._replica.clock.now_ms() + AHEAD_MS_MAX):
+            most = f"{AHEAD_MS_MAX // DAY_MS} days"
+            faults.add("due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}")
+        return 0, at_ms
 
     def _made(self, command: commands.TriggerJob, result: Result) -> Run | RequestError:
         if isinstance(result, Rejected):

@@ -6,6 +6,8 @@ import dataclasses
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Callable
 from heapq import nsmallest
+from itertools import chain, islice
+from operator import attrgetter
 
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
@@ -92,11 +94,13 @@ class JobReads(ServiceBase):
     def _oldest_waits_for(self, job: str) -> str:
         """Why the oldest waiting run of a job waits, for people; "" when none does."""
         state = self._replica.state
-        oldest = next(iter(state.pending.get(job, ())), None)
-        if oldest is None:
-            retrying = (name for name in state.active.get(job, ()) if name in state.waiting)
-            oldest = next(retrying, None)
-        return "" if oldest is None else self._waits_for(state.runs[oldest])
+        pending = [state.runs[name] for name in islice(state.pending.get(job, ()), SCAN_NAMES)]
+        now_ms = self._replica.clock.now_ms()
+        # A run that was triggered for later must not hide why another one is held up.
+        queued = (run for run in pending if not run.origin.is_deferred or run.due_time_ms <= now_ms)
+        retrying = (state.runs[name] for name in state.active.get(job, ()) if name in state.waiting)
+        oldest = next(chain(queued, retrying, sorted(pending, key=attrgetter("due_time_ms"))), None)
+        return "" if oldest is None else self._waits_for(oldest)
 
     async def ListJobs(  # noqa: N802
         self, request: job_pb2.ListJobsRequest, context: CallContext

@@ -56,6 +56,7 @@ class JobService:
 
         triggers = Triggers(replica, proposer)
         self.TriggerJob = triggers.TriggerJob
+        self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs
         self.StreamTriggers = triggers.StreamTriggers
         self.close = triggers.close

@@ -51,10 +51,11 @@ def put_assignments(
         if any(payloads):
             wire.payloads.extend(payloads)
         if in_columns and len(group) > 1:
+            drains = first.stage.drain_count
             columns: dict[str, list[Any]] = {
                 "handlers": [spec.handler for spec in specs],
                 "queues": [spec.queue for spec in specs],
-                "max_attempts": [spec.retry.max_attempts for spec in specs],
+                "max_attempts": [spec.retry.max_attempts + drains for spec in specs],
                 "attempt_timeout_indexes": [spec.attempt_timeout_ms for spec in specs],
                 "due_time_indexes": [run.origin.due_time_ms for run in members],
             }
@@ -110,6 +111,7 @@ def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
         lease.token,
         lease.duration_ms,
         stage.checkpoint,
+        stage.drain_count,
         origin.nominal_time_ms,
         origin.covers_from_ms,
         origin.covers_to_ms,
@@ -127,7 +129,7 @@ def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Ass
         handler=spec.handler,
         queue=spec.queue,
         content_type=spec.content_type,
-        max_attempts=spec.retry.max_attempts,
+        max_attempts=spec.retry.max_attempts + stage.drain_count,
         covers_count=origin.covers_count,
         checkpoint=stage.checkpoint,
         upstream_run=origin.upstream,

@@ -1,0 +1,61 @@
+"""Triggers a run for a later time."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+from tocsin import _convert
+from tocsin.errors import ApiError, FailedPrecondition
+from tocsin.schedule import duration
+from tocsin.v1 import job_pb2, run_pb2
+
+if TYPE_CHECKING:
+    from tocsin._transport.channel import Pool
+
+_MILLISECOND = timedelta(milliseconds=1)
+
+
+async def trigger_later(
+    pool: Pool, trigger: job_pb2.TriggerJobRequest, at: object, delay: object, *, within: float
+) -> run_pb2.Run:
+    """See `AsyncClient.trigger`."""
+    request = job_pb2.TriggerJobLaterRequest(
+        **{field.name: value for field, value in trigger.ListFields()}
+    )
+    if at is None:
+        request.delay.FromMilliseconds(_delay_ms(delay))
+    elif delay is not None:
+        raise ValueError("give at or delay, not both")
+    elif isinstance(at, datetime):
+        request.due_time.CopyFrom(_convert.timestamp(at))
+    else:
+        raise TypeError(f"at: got {type(at).__name__}, expected a datetime with a time zone")
+    try:
+        response = await pool.call(lambda s: s.jobs.TriggerJobLater, request, within=within)
+    except ApiError as error:
+        lacks_method = type(error) is ApiError and not error.reason
+        if not lacks_method or error.may_have_taken_effect:
+            raise
+        raise FailedPrecondition(
+            "a node is too old to trigger a run for later",
+            reason="SCHEMA_TOO_OLD",
+            hint="upgrade every node to 0.3.0 or later",
+            request_id=request.request_id,
+        ) from error
+    return response.run
+
+
+def _delay_ms(delay: object) -> int:
+    """Rounds up, so that the run is never early."""
+    if isinstance(delay, int | float) and not isinstance(delay, bool):
+        try:
+            delay = timedelta(seconds=delay)
+        except (OverflowError, ValueError):
+            raise ValueError(f"delay: {delay} seconds is out of range") from None
+    if not isinstance(delay, timedelta | str):
+        raise TypeError(
+            f"delay: got {type(delay).__name__}, expected a timedelta, seconds or text such as '5m'"
+        )
+    whole, rest = divmod(duration(delay), _MILLISECOND)
+    return whole + bool(rest)

@@ -1,0 +1,37 @@
+"""Runs that are triggered for later, and uncounted drains, in the state machine."""
+
+from tests.support.machine import NAME
+from tocsin_node.core import command as c
+from tocsin_node.core import snapshot
+from tocsin_node.core.model import Overlap, RetryPolicy, RunState
+from tocsin_node.core.result import Reason
+
+
+def restore(m):
+    m.state = snapshot.restore(snapshot.snapshot(m.state))
+
+
+def test_a_waiting_run_survives_a_snapshot_and_skips_no_occurrence(m):
+    m.done(c.UseSchema(6))
+    m.create(overlap=Overlap.SKIP)
+    later = m.done(c.TriggerJob(m.request(), NAME, None, delay_ms=15_000))
+    restore(m)
+    m.due()
+    assert m.refused(c.Grant(later.name, "w1", "w1")) is Reason.NOT_DUE
+    scheduled = m.runs()[1].name
+    m.succeed(scheduled, m.grant(scheduled))
+    m.due()
+    assert m.ledger() == [("RUN", 1, ""), ("SKIPPED", 1, "")]
+    m.succeed(later.name, m.grant(later.name))
+
+
+def test_a_drain_leaves_the_attempts_and_the_backoff_for_real_failures(m):
+    m.done(c.UseSchema(6))
+    m.create(every_s=0, uncounted_drains=3, retry=RetryPolicy(2, 1_000, 10_000, 60_000))
+    name = m.trigger().name
+    drained = m.fail(name, m.grant(name), "draining")
+    assert (drained.state, drained.ready_time_ms) == (RunState.RETRY_WAIT, m.now_ms)
+    restore(m)
+    assert 900 <= m.fail(name, m.grant(name)).ready_time_ms - m.now_ms <= 1_100
+    m.now_ms += 1_100
+    assert m.fail(name, m.grant(name)).reason == "Boom: 3 of 3 attempts used"

@@ -1,0 +1,24 @@
+"""A trigger for later fails, and never runs at once, until every node supports it."""
+
+import pytest
+
+from tests.release.test_mixed_cluster import make_leader
+from tests.support.cluster import PATIENCE_S
+from tests.support.released import V0_2
+from tocsin import AsyncClient, FailedPrecondition, Job
+
+
+@pytest.mark.parametrize("release", [V0_2], ids=["0.2.0"])
+async def test_a_trigger_for_later_waits_for_the_upgrade(mixed, release):
+    for node_id in mixed.scratch.node_ids:
+        mixed.start_node(node_id, released=node_id != "n3")
+    async with AsyncClient(str(mixed.scratch.config), timeout=PATIENCE_S) as client:
+        await client.create_job(Job(name="a", handler="h"))
+        for leader in ("n1", "n3"):
+            await make_leader(mixed, client, leader)
+            for member in (await client.cluster_status()).members:
+                async with AsyncClient([member.api_address], timeout=PATIENCE_S) as direct:
+                    with pytest.raises(FailedPrecondition) as caught:
+                        await direct.trigger("a", delay="1h")
+                assert caught.value.reason == "SCHEMA_TOO_OLD"
+        assert [run async for run in client.list_runs()] == []
