@@ -115,6 +115,7 @@ async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool)
     )
     web = WebProcess(config, node_id)
     server.group.replica.alarms.add("web", web.alarms)
+    server.group.replica.alarms.add("log_followers", web.follower_alarms)
     supervising = asyncio.create_task(web.supervise())
     dashboard = f" web {node.web_url}" if node.web_address else ""
     addresses = f"api {node.api_address} raft {node.raft_address}{dashboard} pid {os.getpid()}"

@@ -116,9 +116,8 @@ class Server:
         )
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
         self.relay = Relay(group.leadership, router, self._forwarder)
-        self.interceptor = RoutingInterceptor(
-            router, self.guard, self.relay, CallQueue(group.replica)
-        )
+        self._queue = CallQueue(group.replica)
+        self.interceptor = RoutingInterceptor(router, self.guard, self.relay, self._queue)
         address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None
@@ -177,7 +176,7 @@ class Server:
 
     def register(self, server: grpc.aio.Server) -> None:
         """Adds this node's services to a server that uses `interceptor`."""
-        self._services = Services(self.group)
+        self._services = Services(self.group, self._queue)
         self._services.cluster.certificates = self.certificates
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces

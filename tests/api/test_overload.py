@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.access import secured
 from tests.support.api import config, refusal, running, until
-from tocsin.v1 import run_pb2
+from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.service import call_queue, runs
 
 
@@ -93,6 +93,51 @@ async def test_a_late_principal_gets_the_next_turn(teams):
         await late
         assert teams.started <= 3
     await asyncio.gather(*calls)
+
+
+async def test_trigger_streams_take_turns_with_other_calls(teams):
+    async def send(stream, seq, name):
+        triggers = [{"name": name, "request_id": f"r{seq}"}]
+        await stream.write(job_pb2.StreamTriggersRequest(seq=seq, triggers=triggers))
+
+    other = await teams.user("editor:red")
+    streams = [user.open("StreamTriggers") for user in (teams.red, other)]
+    for seq, stream in enumerate(streams):
+        await send(stream, seq, "red/job")
+        assert (await stream.read()).results[0].run.name
+    with slow_reads(teams) as permits:
+        for seq in range(2, 10):  # To refuse a trigger takes a consistent read.
+            await send(streams[seq % 2], seq, "red/missing")
+        await until(lambda: teams.started + queued(teams).total == 8)
+        assert queued(teams) == {"red": 6}
+        late = asyncio.create_task(teams.blue.create("blue/late"))
+        await until(lambda: queued(teams)["blue"])
+        permits.release()
+        await late
+        assert teams.started <= 3
+    answered = [(await stream.read()).seq for stream in streams for _ in range(4)]
+    assert sorted(answered) == list(range(2, 10))
+    for stream in streams:
+        stream.cancel()
+
+
+async def test_a_stream_cannot_use_the_share_of_a_namespace_that_it_names(teams):
+    stream = teams.red.open("StreamTriggers")
+    triggers = [{"name": "blue/job", "request_id": "r"}]
+    request = job_pb2.StreamTriggersRequest(seq=1, triggers=triggers)
+    await stream.write(request)
+    await stream.read()
+    with slow_reads(teams):
+        ahead = read(teams.red, "red")
+        await until(lambda: teams.started)
+        await stream.write(request)
+        await until(lambda: queued(teams).total)
+        assert queued(teams) == {"red": 1}
+    await ahead
+    assert (await stream.read()).results[0].status.code == grpc.StatusCode.PERMISSION_DENIED.value[
+        0
+    ]
+    stream.cancel()
 
 
 async def test_queued_work_is_dropped_at_its_deadline_or_when_cancelled(teams, monkeypatch):

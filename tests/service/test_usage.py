@@ -272,6 +272,8 @@ def test_the_commands_print_tables_and_json(tocsin_cluster, monkeypatch):
     assert "--limit 0" in run("namespace usage --limit 1").stderr
     assert "CALENDARS" in rows("namespace usage -o wide")[0]
     assert ["payloads", "1.5KiB", "-", "3KiB", "1GiB"] in rows("namespace usage b")
+    assert run("namespace usage b").stderr == ""
+    assert "namespace bb has no jobs or calendars" in run("namespace usage bb").stderr
     usage = json.loads(run("namespace usage b -o json").stdout)
     assert (usage["status"], usage["resources"][0]["used"]) == ("USAGE_STATUS_OK", "1")
     assert rows("queue demand")[1] == ["mail", "1", "0", "0", "0"]

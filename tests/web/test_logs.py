@@ -9,12 +9,13 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.api import free_address
+from tests.support.api import free_address, until
 from tests.support.web_cluster import events_of, web_cluster
 from tocsin import AsyncClient, NotAllowed, Unavailable
 from tocsin._transport.web import WebClient
 from tocsin_node.runlogs import cluster
 from tocsin_node.web import logs
+from tocsin_node.web.process import WebProcess
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
 
@@ -192,3 +193,42 @@ async def test_one_namespace_cannot_take_every_follower(tmp_path, monkeypatch, l
         async with asyncio.timeout(20):
             while await follow("red") != 200:  # until the server has seen the readers leave
                 await asyncio.sleep(0.05)
+
+
+async def test_full_followers_of_a_web_process_are_an_alarm_of_its_node(
+    tmp_path, monkeypatch, caplog
+):
+    start = asyncio.create_subprocess_exec
+    script = (
+        "import sys; from tocsin_node.web import __main__ as web, logs; "
+        "logs.FOLLOWERS_MAX = 1; web.ALARM_POLL_S = 0.02; web.main(*sys.argv[1:])"
+    )
+
+    def with_one_follower(*command, **options):
+        return start(command[0], "-c", script, *command[-4:], **options)
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", with_one_follower)
+    caplog.set_level("INFO", "tocsin_node.web_process")
+    async with web_cluster(tmp_path, secured=True) as site:
+        await site.stop_web("n1")
+        await site.teams.root.create("red/job", lease_duration={"seconds": 300})
+        await site.teams.root.trigger("red/job", request_id="1")
+        session = await site.teams.root.work("red")
+        await session.send(heartbeat={"seq": 1, "items": [{"lease": await session.lease()}]})
+        web = WebProcess(site.config, "n1")
+        supervising = asyncio.create_task(web.supervise())
+        try:
+            async with asyncio.timeout(120):
+                while "dashboard at" not in caplog.text:
+                    await asyncio.sleep(0.02)
+            async with site.open(f"{LOG}&follow=true&format=events") as response:
+                assert response.status == 200
+                await until(lambda: list(web.follower_alarms()))
+                assert list(web.follower_alarms()) == [
+                    "this node is at its limit of 1 log follower; namespace red holds the most"
+                ]
+            await until(lambda: not list(web.follower_alarms()))
+            assert list(web.alarms()) == []
+        finally:
+            supervising.cancel()
+            await asyncio.gather(supervising, return_exceptions=True)

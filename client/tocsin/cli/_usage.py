@@ -51,6 +51,11 @@ def usage(settings: Settings, /, *, name: str | None, limit: int, stale: bool) -
             _output.show_object(
                 settings, lambda: as_json(one), name=one.name, text=lambda: _print_usage(one)
             )
+            if not (one.by_name["jobs"].used or one.by_name["calendars"].used):
+                _output.note(
+                    f"namespace {one.name} has no jobs or calendars; check the name with "
+                    "`tocsin namespace usage`"
+                )
             return
         found = list(islice(client.list_usage(stale_ok=stale), limit + 1 if limit else None))
     resources = found[0].resources if found else ()

@@ -1,12 +1,15 @@
-"""Bounds the unary calls that a node handles at once. The others wait in turns per principal.
+"""Bounds the calls that a node handles at once. The others wait in turns per principal.
 
 A call waits on the node that handles it, after its permission was checked, so nobody can use up
-another namespace's share. Streams do not wait here, and so neither do heartbeats and reports.
+another namespace's share. Each message of a trigger stream counts as a call. Other streams do not
+wait here, and so neither do heartbeats and reports.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import AsyncIterator
 
 from google.protobuf.message import Message
 
@@ -31,7 +34,7 @@ _NEVER_QUEUED = "ClusterService/"
 
 
 class CallQueue:
-    """The unary calls of one node."""
+    """The calls of one node."""
 
     def __init__(self, replica: Replica) -> None:
         self._turns = Turns(RUNNING_MAX, RUNNING_EACH_MAX)
@@ -42,22 +45,33 @@ class CallQueue:
             return handler
 
         async def queued(request: Message, context: CallContext) -> Message:
-            caller = context.caller
-            if caller is ANONYMOUS:  # Without principals, namespaces take turns.
-                taker = namespace = next(iter(method.permission.namespaces(request)), "")
-            else:
-                taker, namespace = caller.name, context.namespace
-            if not self._turns.try_acquire(taker):
-                with self._queued.hold(
-                    holder(caller, namespace), 1 + request.ByteSize() // UNIT_BYTES
-                ):
-                    await self._wait(taker, context.timeout_s())
-            try:
+            namespace = context.namespace
+            if context.caller is ANONYMOUS:
+                namespace = next(iter(method.permission.namespaces(request)), "")
+            async with self.turn(request, context, namespace):
                 return await handler(request, context)
-            finally:
-                self._turns.release(taker)
 
         return queued
+
+    @contextlib.asynccontextmanager
+    async def turn(
+        self, request: Message, context: CallContext, namespace: str
+    ) -> AsyncIterator[None]:
+        """Waits for a slot, and holds it for the block. Raises RequestError if there is no room.
+
+        Args:
+            namespace: one that the request names and the caller has a role in, or "".
+        """
+        caller = context.caller
+        # Without principals, namespaces take turns.
+        taker = namespace if caller is ANONYMOUS else caller.name
+        if not self._turns.try_acquire(taker):
+            with self._queued.hold(holder(caller, namespace), 1 + request.ByteSize() // UNIT_BYTES):
+                await self._wait(taker, context.timeout_s())
+        try:
+            yield
+        finally:
+            self._turns.release(taker)
 
     async def _wait(self, taker: str, left_s: float) -> None:
         try:

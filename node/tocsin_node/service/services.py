@@ -7,6 +7,7 @@ from tocsin_node.service._pages import Slices
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.service import AccessService
 from tocsin_node.service.calendars import CalendarService
+from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.cluster import ClusterService
 from tocsin_node.service.fence import FenceService
 from tocsin_node.service.jobs.service import JobService
@@ -22,7 +23,7 @@ from tocsin_node.service.workers.service import WorkerService
 class Services:
     """Create this before the engine starts, so that indexes are built while the state loads."""
 
-    def __init__(self, group: RaftGroup) -> None:
+    def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
         replica, dispatcher = group.replica, group.dispatcher
         slices = Slices(replica.clock)
         self.runs = RunService(
@@ -32,6 +33,7 @@ class Services:
             replica,
             slices,
             group.zones,
+            queue,
             proposer=dispatcher,
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,

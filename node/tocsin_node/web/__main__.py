@@ -8,12 +8,16 @@ import signal
 import sys
 from pathlib import Path
 
+from starlette.applications import Starlette
+
 from tocsin_node.config import ConfigError, UnknownNode, load
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.settling import read_settled
 from tocsin_node.web.serving import StartError, run
 from tocsin_node.web.settings import Settings
+
+ALARM_POLL_S = 1.0
 
 
 def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
@@ -28,15 +32,21 @@ def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
     return 0
 
 
-def _report_ready(app: object) -> None:
+def _report_ready(app: Starlette) -> None:
     loop = asyncio.get_running_loop()
 
     def stop() -> None:
         loop.remove_reader(sys.stdin)
         signal.raise_signal(signal.SIGTERM)
 
+    def report_alarm(last: str) -> None:
+        if (alarm := app.state.log_followers.alarm()) != last:
+            print(alarm, flush=True)
+        loop.call_later(ALARM_POLL_S, report_alarm, alarm)
+
     loop.add_reader(sys.stdin, stop)
     print(flush=True)
+    report_alarm("")
 
 
 if __name__ == "__main__":

@@ -38,6 +38,7 @@ def create_app(settings: Settings) -> Starlette:
     app.state.settings = settings
     app.state.backend = Backend(settings)
     app.state.links = sessions.LoginLinks()
+    app.state.log_followers = logs.Followers()
     app.state.quorum = Quorum()
     return app
 

@@ -58,6 +58,10 @@ class Followers:
         self._limit = shares.LocalLimit(shares.LOG_FOLLOWERS, FOLLOWERS_MAX)
         self._warned = False
 
+    def alarm(self) -> str:
+        """Empty unless the limit is full."""
+        return self._limit.alarm() if self._limit.is_full else ""
+
     async def count(
         self, found: LocateLogResponse, parts: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
@@ -88,7 +92,6 @@ async def running(app: Starlette) -> AsyncIterator[None]:
         store = Store(folder, config.raft.disk_min_free_bytes)
         expiry = asyncio.create_task(_expire(store))
     app.state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
-    app.state.log_followers = Followers()
     app.state.logs = ClusterLogs(
         app.state.backend.call,
         lambda: settings.ca().decode() if settings.ca else "",

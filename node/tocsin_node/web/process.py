@@ -1,8 +1,9 @@
 """Starts a node's web process, and restarts it when it exits.
 
 Pages are not served in the node's process, where a slow one would delay Raft heartbeats. The child
-prints one line: empty once it listens, or else the reason why it cannot. Its failure raises an
-alarm but never stops the node.
+prints a first line: empty once it listens, or else the reason why it cannot. Each later line is its
+alarm about log followers, empty when that ends. Its failure raises an alarm but never stops the
+node.
 """
 
 from __future__ import annotations
@@ -28,12 +29,16 @@ class WebProcess:
         self._node = config.node(node_id)
         level = logging.getLevelName(log.getEffectiveLevel())
         self._arguments = str(config.path), node_id, str(config.data_dir), level
-        self._problem = ""
+        self._problem = self._follower_alarm = ""
         self._pause_s = RESTART_MIN_S
 
     def alarms(self) -> Iterator[str]:
         if self._problem:
             yield self._problem
+
+    def follower_alarms(self) -> Iterator[str]:
+        if self._follower_alarm:
+            yield self._follower_alarm
 
     async def supervise(self) -> None:
         """Runs until cancelled. Returns at once if the node has no `web:` address."""
@@ -59,9 +64,12 @@ class WebProcess:
             if line == b"\n":
                 self._problem, self._pause_s = "", RESTART_MIN_S
                 log.info("dashboard at %s, pid %d", self._node.web_url, child.pid)
+                async for alarm in child.stdout:
+                    self._follower_alarm = alarm.decode(errors="replace").strip()
             code = await child.wait()
             return line.decode(errors="replace").strip() or f"exit code {code}"
         finally:
+            self._follower_alarm = ""
             with contextlib.suppress(ProcessLookupError):
                 child.terminate()
                 try:

@@ -25,7 +25,9 @@ from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
+from tocsin_node.service.access.permission import of_name
 from tocsin_node.service.base import ServiceBase, all_answers
+from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 
 TRIGGERS_MAX = 1_000  # of one call
@@ -45,11 +47,15 @@ class Triggers(ServiceBase):
     """The part of JobService that triggers runs.
 
     Args:
+        queue: where the messages of streams take turns with other calls.
         proposer: puts triggers into the log; the replica if it is left out.
     """
 
-    def __init__(self, replica: Replica, proposer: Proposer | None = None) -> None:
+    def __init__(
+        self, replica: Replica, queue: CallQueue, proposer: Proposer | None = None
+    ) -> None:
         super().__init__(replica)
+        self._queue = queue
         self._proposer = proposer or replica
         self._streams: set[asyncio.Task[Any]] = set()  # who serves them
         self._closed = False
@@ -177,7 +183,11 @@ class Triggers(ServiceBase):
         ids = [each.request_id for each in triggers]
         response = job_pb2.StreamTriggersResponse(seq=request.seq)
         try:
-            made = await self._trigger(triggers, ids, _fields(0, len(triggers)), context)
+            (namespace,) = of_name(triggers[0]) or [""]
+            if not context.caller.has(Role.OPERATOR, namespace):
+                namespace = ""
+            async with self._queue.turn(request, context, namespace):
+                made = await self._trigger(triggers, ids, _fields(0, len(triggers)), context)
         except Exception as error:
             refusal = status.refusal_of(error) or status.internal(error, method="StreamTriggers")
             self._tell(response.results, [refusal] * len(triggers))

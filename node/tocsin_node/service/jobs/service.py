@@ -10,6 +10,7 @@ from tocsin_node.replica import Proposer, Replica
 from tocsin_node.service._pages import (
     Slices,
 )
+from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.jobs._backfills import Backfills
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
@@ -25,6 +26,7 @@ class JobService:
         replica: Replica,
         slices: Slices,
         zones: ZoneKeeper,
+        queue: CallQueue,
         *,
         proposer: Proposer | None = None,
         waits_for: Callable[[Run], str] = lambda run: "",
@@ -54,7 +56,7 @@ class JobService:
         self.GetBackfill = backfills.GetBackfill
         self.CancelBackfill = backfills.CancelBackfill
 
-        triggers = Triggers(replica, proposer)
+        triggers = Triggers(replica, queue, proposer)
         self.TriggerJob = triggers.TriggerJob
         self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs
