@@ -19,7 +19,7 @@ import tocsin
 # The modules whose public names each section describes. Their docstrings introduce them.
 SECTIONS = {
     "Clients": ("client._sync", "client._async", "client._triggered"),
-    "Workers and handlers": ("worker", "context", "logs"),
+    "Workers and handlers": ("worker", "sync_report", "context", "logs"),
     "Schedules and calendars": ("schedule", "calendar"),
     "Types": ("types", "_log_chunk", "access", "usage", "diagnostics"),
     "Errors": ("errors",),

@@ -53,12 +53,14 @@ if typing.TYPE_CHECKING:
         RetryLater,
         RevisionCompacted,
         RunFailed,
+        SyncError,
         TimedOut,
         TocsinError,
         Unavailable,
         WaitTimeout,
     )
     from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
+    from tocsin.sync_report import SyncReport
     from tocsin.types import (
         After,
         AfterCondition,
@@ -112,7 +114,7 @@ if typing.TYPE_CHECKING:
         WideChange,
         WorkerInfo,
     )
-    from tocsin.worker import Retry, Worker
+    from tocsin.worker import JobFunction, Retry, Worker
 
 __all__ = [
     "After",
@@ -166,6 +168,7 @@ __all__ = [
     "Job",
     "JobAlert",
     "JobAudit",
+    "JobFunction",
     "JobResult",
     "LeaseLost",
     "LogChunk",
@@ -201,6 +204,8 @@ __all__ = [
     "RunFailed",
     "RunState",
     "Schedule",
+    "SyncError",
+    "SyncReport",
     "TimedOut",
     "TocsinError",
     "Trigger",
@@ -235,6 +240,7 @@ _MODULES = (
     "calendar",
     "types",
     "errors",
+    "sync_report",
     "context",
     "client",
     "client._triggered",

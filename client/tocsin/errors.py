@@ -5,6 +5,7 @@ Exception
     ├── ConfigError              the endpoints or credentials are unusable
     ├── NotAHandler              no worker has registered the function
     ├── RunFailed                an awaited run did not succeed
+    ├── SyncError                an application's jobs were refused
     ├── WaitTimeout              an awaited run has not ended in time
     ├── ApiError                 a call was rejected or got no response
     │   ├── InvalidArgument      fix the request
@@ -64,6 +65,7 @@ __all__ = [
     "RetryLater",
     "RevisionCompacted",
     "RunFailed",
+    "SyncError",
     "TimedOut",
     "TocsinError",
     "Unavailable",
@@ -82,6 +84,28 @@ class ConfigError(TocsinError):
 
 class NotAHandler(TocsinError):
     """No worker has registered the function, or its handler name or queue is ambiguous."""
+
+
+class SyncError(TocsinError):
+    """`Worker.sync` could not store the application's jobs.
+
+    Attributes:
+        refusals: One message for each problem.
+        partial: Some changes may have been made before a job was refused. Repeat the sync.
+    """
+
+    def __init__(self, refusals: Sequence[str], *, partial: bool = False) -> None:
+        super().__init__(refusals)
+        self.refusals = tuple(refusals)
+        self.partial = partial
+
+    @property
+    def outcome(self) -> str:
+        """A sentence that states whether anything was changed."""
+        return "the sync is incomplete; repeat it" if self.partial else "nothing was changed"
+
+    def __str__(self) -> str:
+        return "\n".join([*self.refusals, self.outcome])
 
 
 class RunFailed(TocsinError):

@@ -19,7 +19,7 @@ from datetime import UTC, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
-from tocsin import schedule
+from tocsin import _values, schedule
 from tocsin._transport.channel import Pool
 from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
@@ -27,6 +27,7 @@ from tocsin.errors import ControlFlow
 from tocsin.types import Event, Run
 from tocsin.worker import Worker
 from tocsin.worker._attempt import Setting, call_arguments, encoded_result
+from tocsin.worker._declared import as_handler, job_arguments
 from tocsin.worker._session import Session
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ def run_handler(
     propagates.
 
     Args:
-        function: The handler.
+        function: The handler, or a function that is declared with `Worker.job`.
         attempt, fencing_token, checkpoint, event, nominal_time, run: Values for the context.
         timeout: The attempt timeout for `remaining()` and `deadline`, as a timedelta or in seconds.
         stopped: An exception for `check()` to raise from the start, such as `Cancelled("test")`.
@@ -164,8 +165,11 @@ def run_handler(
         control=control,
     )
     raw = payload is not None
-    sent = payload if payload is not None else _json({**(arguments or {}), **more_arguments})
-    call = call_arguments(function.__name__, function, context, sent, raw=raw)
+    handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
+    if handler is not function:
+        given = job_arguments(function) | given
+    sent = payload if payload is not None else _values.encode(given)
+    call = call_arguments(function.__name__, handler, context, sent, raw=raw)
 
     def ended(value: object) -> HandlerRun[Any]:
         result = encoded_result(value, raw=raw)
@@ -207,10 +211,6 @@ class _Recording(Control):
         saved: concurrent.futures.Future[None] = concurrent.futures.Future()
         saved.set_result(None)
         return saved
-
-
-def _json(arguments: Mapping[str, object]) -> bytes:
-    return json.dumps(arguments, ensure_ascii=False, allow_nan=False).encode()
 
 
 # -- a cluster -------------------------------------------------------------------------------------
@@ -298,6 +298,7 @@ class Cluster:
         for worker, session, _ in self._served:
             session.abort()
             worker._session = None
+            worker._use_client(None)
         if error is not None and self.handler_errors:
             told = "\n".join(str(each) for each in self.handler_errors)
             error.add_note(f"Handlers raised:\n{told}")
@@ -370,7 +371,8 @@ class Cluster:
     async def serve(self, worker: Worker) -> None:
         """Connects a worker to this cluster until the cluster closes, ignoring its endpoints.
 
-        Async handlers run on the calling event loop, and other handlers on threads.
+        Async handlers run on the calling event loop, and other handlers on threads. The worker's
+        `sync` and the triggers of its declared functions also use this cluster.
         """
         session = worker._open(
             self._pool,
@@ -382,6 +384,7 @@ class Cluster:
         )
         running = asyncio.run_coroutine_threadsafe(session.run(), self._embedded.loop)
         self._served.append((worker, session, running))
+        worker._use_client(self.sync_client())
         self._embedded.watch(session)
         await self._welcomed(session, 0)
 

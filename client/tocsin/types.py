@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from tocsin import _values
 from tocsin._items import items
 from tocsin.calendar import OnExcluded, WideChangeProgress
 from tocsin.schedule import Schedule
@@ -489,6 +490,9 @@ class Job:
     def json(**arguments: Any) -> bytes:
         """Encodes a handler's keyword arguments as a payload.
 
+        Dates, times, `Decimal`, `UUID`, enums, sets, dataclasses and pydantic models take their
+        usual JSON form.
+
         Raises:
             TypeError: A value cannot be encoded as JSON.
             ValueError: A number is NaN or infinite.
@@ -497,7 +501,7 @@ class Job:
             >>> Job.json(region="eu")
             b'{"region": "eu"}'
         """
-        return json.dumps(arguments, ensure_ascii=False, allow_nan=False).encode()
+        return _values.encode(arguments)
 
 
 @dataclass(frozen=True, kw_only=True)

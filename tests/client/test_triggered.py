@@ -7,7 +7,6 @@ import dataclasses
 import operator
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import grpc
@@ -312,7 +311,7 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
         with pytest.raises(TypeError, match=r"got dict, expected bytes; use Job\.json"):
             await send({"region": "eu"})
     with pytest.raises(ValueError, match="args cannot be sent as JSON"):
-        await client.apply_job(handler=send_report, args={"region": Path("x")})
+        await client.apply_job(handler=send_report, args={"region": object()})
     with pytest.raises(tocsin.NotAHandler):
         tocsin.Client(["127.0.0.1:1"]).apply_job(handler=undeclared)
     await client.close()

@@ -102,6 +102,13 @@ def test_workers_page(page):
     assert page.cluster.processes[page.background["python3 reports.py"]].wait(60) == 0
 
 
+@follows("docs/guide/applications.md")
+def test_applications_page(page):
+    assert page.through("tocsin job sync shop:worker").endswith("shop: 2 created\n")
+    assert page.through("python3 checkout.py") == "{'due': '2027-01-31'}\n"
+    page.finish()
+
+
 @follows("docs/guide/notifications.md")
 def test_notifications_page(page, monkeypatch, tmp_path):
     (port,) = free_ports(1)

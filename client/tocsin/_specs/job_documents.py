@@ -156,7 +156,7 @@ def read_what_is_good(
     documents: list[Document] = []
     seen: dict[str, str] = {}
     for where, parsed in _definitions(texts, faults, warnings):
-        job = None if parsed.faults else _job(parsed)
+        job = None if parsed.faults else job_from(parsed)
         faults += _located(parsed.faults, parsed.node, where)
         warnings += _located(parsed.warnings, parsed.node, where)
         if len(faults) > FAULTS_MAX:
@@ -190,6 +190,11 @@ def layers(documents: Sequence[Document]) -> list[list[Document]]:
     found, circular = _layered(documents)
     assert not circular, "documents are read without cycles"
     return found
+
+
+def cycles(documents: Sequence[Document]) -> list[Fault]:
+    """A fault for each dependency cycle among the documents."""
+    return list(_cycles(_layered(documents)[1]))
 
 
 def full_name(name: str) -> str:
@@ -265,7 +270,7 @@ def _located(faults: Sequence[Fault], node: Node, where: str) -> Iterator[Fault]
         yield replace(fault, path=f"{where}, {fault.path}" if fault.path else where)
 
 
-def _job(parsed: Parsed) -> Job | None:
+def job_from(parsed: Parsed) -> Job | None:
     """Builds the job, or adds to `parsed.faults`."""
     node, faults = parsed.node, parsed.faults
     tree = node.tree()

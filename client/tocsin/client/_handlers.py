@@ -8,18 +8,26 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import json
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict, cast
 
+from tocsin import _values
+from tocsin._parameters import Parameters, misfit
 from tocsin.calendar import OnExcluded
 from tocsin.errors import NotAHandler
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Job, MisfirePolicy, Notify, OverlapPolicy, RetryPolicy
 
 DEFAULT_QUEUE = "default"
+
+_FILE_WORDS = {
+    "cron": "schedule=Cron(...)",
+    "every": "schedule=Every(...)",
+    "tz": "schedule=Cron(..., time_zone=...)",
+    "max_attempts": "retry_policy=RetryPolicy(max_attempts=...)",
+}
 
 
 class _Declared(NamedTuple):
@@ -93,6 +101,15 @@ def job_of(
         return job
     if handler is None:
         raise TypeError("apply_job takes a Job, or handler=... with a function or a name")
+    if "name" in fields:
+        if job is not None:
+            raise TypeError(f"the job has two names: {job!r} and {dict(fields)['name']!r}")
+        others: dict[str, Any] = dict(fields)
+        job, fields = others.pop("name"), cast("JobFields", others)
+    for key in fields.keys() & _FILE_WORDS.keys():
+        raise TypeError(
+            f"{key} is a key of job files and @worker.job; here, use {_FILE_WORDS[key]}"
+        )
     if args is not None and "payload" in fields:
         raise TypeError("args and payload are mutually exclusive")
     if isinstance(handler, str):
@@ -139,16 +156,21 @@ def _name_of(function: Callable[..., Any]) -> tuple[str, _Declared]:
 
 def _check_fit(function: Callable[..., Any], name: str, args: Mapping[str, Any]) -> None:
     try:
-        inspect.signature(function).bind(None, **args)
+        if hasattr(function, "_tocsin_declared"):  # by `Worker.job`, so the context is optional
+            Parameters(function).signature.bind(**args)
+        else:
+            inspect.signature(function).bind(None, **args)
     except TypeError as error:
-        raise TypeError(f"args do not match the parameters of handler {name!r}: {error}") from None
+        raise TypeError(
+            f"args do not match the parameters of handler {name!r}: {misfit(error)}"
+        ) from None
     except ValueError:
         return  # a function that cannot be looked into
 
 
 def _json(args: Mapping[str, Any]) -> bytes:
     try:
-        return json.dumps(dict(args), ensure_ascii=False, allow_nan=False).encode()
+        return _values.encode(dict(args))
     except (TypeError, ValueError) as error:
         raise ValueError(f"args cannot be sent as JSON: {error}") from None
 

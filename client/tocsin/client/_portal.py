@@ -99,6 +99,14 @@ class Portal:
         await self._closing()
 
 
+class BorrowedPortal(Portal):
+    """Hands work to a loop that someone else runs, on another thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(lambda: asyncio.sleep(0))
+        self._loop = loop  # With no thread of its own, `close` does not stop it.
+
+
 _portals: weakref.WeakSet[Portal] = weakref.WeakSet()
 
 

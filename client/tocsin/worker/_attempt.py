@@ -18,8 +18,9 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from tocsin import _convert
+from tocsin import _convert, _values
 from tocsin._convert.run import wire_details
+from tocsin._parameters import misfit
 from tocsin._platform.clock import boottime
 from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, partly
@@ -57,7 +58,6 @@ NO_THREAD = "no-thread"
 UNREPORTABLE = _process.UNREPORTABLE
 
 _NO_ARGUMENTS = (b"{}", b"")
-_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 _scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
 
@@ -557,7 +557,7 @@ def call_arguments(
     except TypeError as error:
         # Another worker, of a newer version, may take them: so another attempt can help.
         raise AttemptFailed(
-            f"the payload does not match the parameters of handler {name!r}: {error}",
+            f"the payload does not match the parameters of handler {name!r}: {misfit(error)}",
             kind=ARGUMENTS_INVALID,
         ) from None
     return functools.partial(function, context, **arguments)
@@ -603,7 +603,7 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
         result = value
     else:
         try:
-            result = _to_json(value).encode()
+            result = _values.encode(value)
         except (TypeError, ValueError) as error:
             raise AttemptFailed(
                 f"the handler's result is not JSON serializable: {error}",

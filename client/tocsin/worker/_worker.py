@@ -35,6 +35,7 @@ from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
 from tocsin.worker import _process, _signals, _variables
+from tocsin.worker._application import Application
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
     HANDLER_MISSING,
@@ -66,7 +67,7 @@ _Function = Callable[..., Any]
 _F = TypeVar("_F", bound=_Function)
 
 
-class Worker:
+class Worker(Application):
     """Takes runs from a cluster and calls this process's handlers.
 
     A handler is called as `function(context, **arguments)`, where the arguments come from the job's
@@ -78,6 +79,8 @@ class Worker:
 
     Args:
         endpoints, credentials: As for `Client`.
+        app: The name of the application that owns the jobs declared with `job`. `sync` needs it.
+            It must be unique in the cluster: 1 to 63 characters from `[A-Za-z0-9._-]`.
         queues: The queues to take runs from.
         slots: The most attempts to run at once, 1 to 10,000.
         worker_id: The name shown in lists and attempts. Default: the host name and process ID.
@@ -105,6 +108,7 @@ class Worker:
         self,
         endpoints: Endpoints = None,
         *,
+        app: str | None = None,
         queues: Sequence[str] = ("default",),
         slots: int = 8,
         worker_id: str | None = None,
@@ -124,6 +128,7 @@ class Worker:
         self.max_memory = max_memory
         self.secrets_dir = secrets_dir
         self._hooks = Hooks()
+        super().__init__(app)
         self.endpoints = endpoints
         self.credentials = credentials
         self.capture_logging = capture_logging
@@ -182,6 +187,8 @@ class Worker:
             if name is not None:
                 raise TypeError(f"the handler has two names: {function!r} and {name!r}")
             name, function = function, None
+        if wrong := options.keys() & {"schedule", "schedules", "cron", "every", "at", "args"}:
+            raise TypeError(f"a handler has no {min(wrong)}: declare a job with @worker.job")
 
         def add(function: _F) -> _F:
             self.add_handler(name or function.__name__, function, **options)

@@ -13,6 +13,7 @@ from tocsin.cli.job import (
     history,
     preview,
     show,
+    sync,
     update,
     validate,
 )
@@ -35,6 +36,7 @@ from tocsin.cli.job import (
         show.get,
         show.list_,
         show.occurrences,
+        sync.sync,
         update.edit,
         update.update,
         validate.validate,

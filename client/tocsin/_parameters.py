@@ -1,0 +1,115 @@
+"""The parameters of a function that is declared with `Worker.job`, and their conversion."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from inspect import Parameter
+from types import SimpleNamespace
+from typing import Any
+
+from tocsin import _values
+
+_CONTEXT_TYPES = ("Context", "tocsin.Context", "tocsin.context.Context")
+
+
+class Parameters:
+    """A function's parameters, apart from its optional context.
+
+    Attributes:
+        context: The name of the parameter that receives the context, or None.
+        signature: The other parameters.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.function = function
+        every = list(inspect.signature(function).parameters.values())
+        self.context = next((each.name for each in every if _is_context(each)), None)
+        self._context_first = bool(every) and (
+            every[0].name == self.context and every[0].kind is not Parameter.KEYWORD_ONLY
+        )
+        others = [
+            each
+            for each in every
+            if each.name != self.context and each.kind is not Parameter.VAR_POSITIONAL
+        ]
+        for each in others:
+            if each.kind is Parameter.POSITIONAL_ONLY:
+                raise TypeError(f"parameter {each.name!r} must accept a keyword argument")
+        self.signature = inspect.Signature(others)
+        self._rest = next((p.name for p in others if p.kind is Parameter.VAR_KEYWORD), "")
+
+    def call(self, context: object, arguments: dict[str, Any]) -> Any:
+        """Calls the function with decoded arguments, and with the context if it takes one."""
+        if self._context_first:
+            return self.function(context, **arguments)
+        if self.context:
+            arguments[self.context] = context
+        return self.function(**arguments)
+
+    def decode(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
+        """Converts JSON values to the annotated types. Raises ValueError for one that differs."""
+        decoded = dict(arguments)
+        for name, value in arguments.items():
+            parameter = self.signature.parameters.get(name)
+            annotation = self._annotations.get(name if parameter else self._rest, Any)
+            if annotation is Any or (value is None and parameter and parameter.default is None):
+                continue
+            try:
+                decoded[name] = _values.decode(value, annotation)
+            except ValueError as error:
+                raise ValueError(f"argument {name!r}: {error}") from None
+        return decoded
+
+    def named(self, values: Sequence[Any], keywords: Mapping[str, Any]) -> dict[str, Any]:
+        """The arguments of a call by name. Raises TypeError for one that has no parameter."""
+        named = dict(self.signature.bind_partial(*values, **keywords).arguments)
+        rest = named.pop(self._rest, {})
+        return {**named, **rest}
+
+    def check(self, payload: bytes, *, complete: bool) -> None:
+        """Raises TypeError or ValueError if a worker could not call the function with a payload.
+
+        Args:
+            complete: Whether a missing argument is an error.
+        """
+        arguments = json.loads(payload or b"{}")
+        self.signature.bind_partial(**arguments)  # reports a misspelt name before a missing one
+        if complete:
+            self.signature.bind(**arguments)
+        self.decode(arguments)
+
+    @functools.cached_property
+    def _annotations(self) -> dict[str, Any]:
+        """Resolved on first use, because they may name classes that are defined further down."""
+        names = getattr(inspect.unwrap(self.function), "__globals__", {})
+        found = {}
+        for name, parameter in self.signature.parameters.items():
+            if parameter.annotation is Parameter.empty:
+                continue
+            holder = SimpleNamespace(__annotations__={name: parameter.annotation})
+            try:
+                found.update(typing.get_type_hints(holder, names, include_extras=True))
+            except (NameError, AttributeError, SyntaxError, TypeError) as error:
+                raise ValueError(
+                    f"the annotation of parameter {name!r} cannot be resolved: {error}; "
+                    "import its type at the top level of the module"
+                ) from None
+        return found
+
+
+def misfit(error: TypeError) -> str:
+    """Why a plain handler cannot take some arguments, with advice if it lacks the context."""
+    if str(error).startswith(("multiple values", "too many positional")):
+        return f"{error}; its first parameter receives the context: add ctx, or use @worker.job"
+    return str(error)
+
+
+def _is_context(parameter: Parameter) -> bool:
+    annotation = parameter.annotation
+    if isinstance(annotation, type) and annotation is not Parameter.empty:
+        annotation = f"{annotation.__module__}.{annotation.__qualname__}"
+    return parameter.name == "ctx" or annotation in _CONTEXT_TYPES

@@ -1,0 +1,106 @@
+"""Reads the options of `Worker.job` with the job file reader."""
+
+from __future__ import annotations
+
+import enum
+import inspect
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from tocsin import _values
+from tocsin._input.documents import Parsed
+from tocsin._input.tree import Fault, Node, matching_key
+from tocsin._parameters import Parameters
+from tocsin._specs.job_documents import Document, job_from
+from tocsin._specs.job_fields import WORK_FIELDS
+from tocsin._specs.times import shown_duration
+from tocsin._specs.values import AFTER
+from tocsin.schedule import At, Cron, Every
+from tocsin.types import After
+from tocsin.worker._declared import is_declared
+
+APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
+
+# The function is the work, and it takes JSON.
+_OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
+    "http",
+    "payload_base64",
+    "content_type",
+}
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """One use of `Worker.job`."""
+
+    document: Document
+    parameters: Parameters
+    warnings: tuple[str, ...]
+
+
+def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
+    """Builds a function's job. Raises ValueError with every invalid option."""
+    function = parameters.function
+    where = f"{function.__module__}.{function.__qualname__}"
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    line = code.co_firstlineno if code else 0
+    keys = dict(options)
+    if matching_key("job", keys) is None:
+        keys["job"] = function.__name__
+    faults = [
+        Fault(key, "does not apply to a function; pass its arguments in args")
+        for key in options
+        if matching_key(key, _OTHER_WORK) and keys.pop(key) is not None
+    ]
+    if keys.pop("schedule", None) is not None:
+        faults.append(Fault("schedule", "unknown key; use cron, every, at or schedules"))
+    payload = _payload(keys.pop("args", {}), faults)
+    objects = []
+    if isinstance(listed := keys.get("schedules"), list | tuple):
+        objects = [each for each in listed if isinstance(each, Cron | Every | At)]
+        keys["schedules"] = [each for each in listed if each not in objects]
+    parsed = Parsed(_node(keys, line), faults, [])
+    job = job_from(parsed)
+    if job is not None and APP_LABEL in job.labels:
+        faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
+    if job is None or faults:
+        raise ValueError(f"{where}: {'; '.join(map(str, faults))}")
+    job = replace(job, payload=payload, schedules=(*job.schedules, *objects))
+    warnings = tuple(f"{where}: {warning}" for warning in parsed.warnings)
+    return Declaration(Document(where, job, parsed.node), parameters, warnings)
+
+
+def _payload(args: object, faults: list[Fault]) -> bytes:
+    if not isinstance(args, Mapping):
+        faults.append(Fault("args", "expected a mapping of the function's arguments"))
+        return b""
+    try:
+        return _values.encode(dict(args)) if args else b""
+    except (TypeError, ValueError) as error:
+        faults.append(Fault("args", str(error)))
+        return b""
+
+
+def _node(value: Any, line: int) -> Node:
+    """A Python value as a job file would have it."""
+    if isinstance(value, Mapping):
+        return Node({str(key): _node(item, line) for key, item in value.items()}, line)
+    if isinstance(value, list | tuple):
+        return Node([_node(item, line) for item in value], line)
+    return Node(_text(value), line, plain=value is None)
+
+
+def _text(value: Any) -> str:
+    if value is None:
+        return ""
+    if is_declared(value):
+        return str(value.name)
+    if isinstance(value, After):
+        return AFTER.write(value)
+    if isinstance(value, timedelta):
+        return shown_duration(value)
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return str(value.value if isinstance(value, enum.Enum) else value)

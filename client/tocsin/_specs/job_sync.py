@@ -1,0 +1,190 @@
+"""Makes an application's stored jobs match the jobs that its code declares.
+
+A label records the owner. Creating, updating and deleting are conditional on what the plan read, so
+a job that someone else creates or changes meanwhile is refused instead of overwritten.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from tocsin._specs.job_apply import refusals, validate_all
+from tocsin._specs.job_code import APP_LABEL, Declaration
+from tocsin._specs.job_diff import change_of, stored_job
+from tocsin._specs.job_documents import Document, comes_after, cycles, layers
+from tocsin.errors import (
+    AlreadyExists,
+    Conflict,
+    FailedPrecondition,
+    InvalidArgument,
+    NotAllowed,
+    NotFound,
+    SyncError,
+)
+from tocsin.sync_report import SyncReport
+from tocsin.types import Applied, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+# Stored with the job. It distinguishes a sync's pause from a person's, so it must not change.
+PAUSE_NOTE = "removed from the application's code; a later sync deletes it"
+
+_REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
+
+
+def sync(
+    client: Client, app: str, declarations: Sequence[Declaration], *, prune: bool, dry_run: bool
+) -> SyncReport:
+    """See `Worker.sync`."""
+    documents = [_owned(each.document, app) for each in declarations]
+    errors = list(_argument_errors(declarations))
+    if circular := cycles(documents):
+        raise SyncError([*errors, *map(str, circular)])
+    owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
+    declared = {document.name for document in documents}
+    obsolete = [job for name, job in owned.items() if prune and name not in declared]
+    answers = list(validate_all(client, documents, lambda count: None))
+    valid = [
+        (document, answer)
+        for document, answer in zip(documents, answers, strict=True)
+        if isinstance(answer, Applied)
+    ]
+    errors += map(str, refusals(documents, answers))
+    errors += [
+        _taken(client, document, app)
+        for document, answer in valid
+        if not answer.created and document.name not in owned
+    ]
+    errors += _needed(client, documents, obsolete)
+    if errors:
+        raise SyncError(errors)
+
+    changed = {document.name: answer for document, answer in valid if _differs(answer)}
+    changes = [
+        change_of(client, document.job, answer) for document, answer in valid if _differs(answer)
+    ]
+    resumed = [name for name, job in owned.items() if name in declared and _is_retired(job)]
+    paused = {job.name: job.active_run_count for job in obsolete if job.active_run_count}
+    if not dry_run:
+        for layer in layers(documents):
+            _store(client, [document for document in layer if document.name in changed], owned)
+        resumed = [name for name in resumed if _resume(client, name)]
+        paused = _remove_all(client, obsolete)
+    return SyncReport(
+        app=app,
+        dry_run=dry_run,
+        created=tuple(name for name, answer in changed.items() if answer.created),
+        updated=tuple(name for name, answer in changed.items() if not answer.created),
+        unchanged=tuple(sorted(declared - changed.keys() - set(resumed))),
+        resumed=tuple(resumed),
+        deleted=tuple(job.name for job in obsolete if job.name not in paused),
+        paused=paused,
+        diff=tuple(line for change in changes for line in change.lines()),
+        warnings=tuple(warning for each in declarations for warning in each.warnings),
+    )
+
+
+def _owned(document: Document, app: str) -> Document:
+    job = document.job
+    return replace(document, job=replace(job, labels={**job.labels, APP_LABEL: app}))
+
+
+def _differs(answer: Applied) -> bool:
+    return answer.created or answer.changed
+
+
+def _is_retired(job: Job) -> bool:
+    return job.paused and job.pause_note == PAUSE_NOTE
+
+
+def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
+    for each in declarations:
+        job = each.document.job
+        # A job that runs only on demand can get its other arguments from each trigger.
+        automatic = bool(job.schedules or job.after or job.notify)
+        try:
+            each.parameters.check(job.payload, complete=automatic)
+        except (TypeError, ValueError) as error:
+            yield f"{each.document.where}: args: {error}"
+
+
+def _taken(client: Client, document: Document, app: str) -> str:
+    job = stored_job(client, document.name)
+    owner = job.labels.get(APP_LABEL) if job else None
+    whose = f"belongs to the application {owner}" if owner else "was not created by a sync"
+    return (
+        f"{document.where}: job {document.name} exists and {whose}; choose another name, or hand "
+        f"it over with `tocsin job update {document.name} --label {APP_LABEL}={app}`"
+    )
+
+
+def _needed(
+    client: Client, documents: Sequence[Document], obsolete: Sequence[Job]
+) -> Iterator[str]:
+    """An error for each remaining job that runs after a removed one."""
+    replaced = {job.name for job in obsolete} | {document.name for document in documents}
+    for job in obsolete:
+        try:
+            others = [name for name in client.dependants_of(job.name) if name not in replaced]
+        except NotFound:
+            others = []
+        others += [each.name for each in documents if job.name in comes_after(each.job)]
+        for name in others:
+            yield (
+                f"{job.name} is no longer declared, but {name} runs after it; "
+                "declare it again, or remove the dependency"
+            )
+
+
+def _store(client: Client, documents: Sequence[Document], owned: Mapping[str, Job]) -> None:
+    for document in documents:
+        try:
+            if before := owned.get(document.name):
+                client.apply_job(replace(document.job, etag=before.etag))
+            else:
+                client.create_job(document.job)
+        except _REFUSED as error:
+            message = f"{document.where}: {document.explain(str(error))}"
+            raise SyncError([message], partial=True) from error
+
+
+def _resume(client: Client, name: str) -> bool:
+    """Resumes a job, unless a person has paused it since the plan."""
+    if not _is_retired(client.get_job(name)):
+        return False
+    client.resume_job(name)
+    return True
+
+
+def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
+    """Returns the number of unfinished runs of each job that could not be deleted yet."""
+    paused, errors = {}, []
+    for job in obsolete:
+        try:
+            if remaining := _remove(client, job):
+                paused[job.name] = remaining.active_run_count
+        except NotFound:
+            pass  # Someone else deleted it.
+        except _REFUSED as error:
+            errors.append(f"{job.name} was not removed: {error}")
+    if errors:
+        raise SyncError(errors, partial=True)
+    return paused
+
+
+def _remove(client: Client, job: Job) -> Job | None:
+    """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
+    try:
+        client.delete_job(job.name, etag=job.etag)
+    except FailedPrecondition as error:
+        if error.reason != "JOB_HAS_ACTIVE_RUNS":
+            raise
+    else:
+        return None
+    # The etag matched, so `job` is current. Upstream jobs start runs even during a pause.
+    if job.after:
+        client.apply_job(replace(job, after=()))
+    return client.get_job(job.name) if job.paused else client.pause_job(job.name, PAUSE_NOTE)

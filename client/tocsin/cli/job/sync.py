@@ -1,0 +1,85 @@
+"""`tocsin job sync`: stores the jobs that an application declares in code."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin._loading import load_worker
+from tocsin._specs.job_words import dumped
+from tocsin.cli import _output
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.errors import SyncError
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+    from tocsin.worker import Worker
+
+
+@click.command(short_help="Store the jobs that a Python application declares.")
+@click.argument("reference", metavar="MODULE:WORKER")
+@click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
+@click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
+@global_options
+@pass_settings
+def sync(settings: Settings, /, *, reference: str, dry_run: bool, no_prune: bool) -> None:
+    """Import a worker, and make its application's jobs match its @worker.job functions.
+
+    All jobs are validated first: if one is refused or the import fails, nothing is changed. Jobs
+    that the application no longer declares are deleted. One that has unfinished runs is paused
+    instead, and a later sync deletes it. Other jobs and existing pauses are not affected.
+
+    If the Worker is given endpoints or credentials, they apply unless an option replaces them.
+
+    \b
+    Examples:
+      tocsin job sync shop.jobs:worker --dry-run
+      tocsin job sync shop.jobs:worker
+    """
+    with contextlib.redirect_stdout(sys.stderr):  # keeps the application's prints out of the output
+        worker = load_worker(reference)
+    with _client(settings, worker) as client:
+        try:
+            report = worker.sync(client, prune=not no_prune, dry_run=dry_run)
+        except SyncError as error:
+            for refusal in error.refusals:
+                _output.note(f"error: {refusal}")
+            _output.note(error.outcome)
+            click.get_current_context().exit(1)
+    if settings.output in ("json", "yaml"):
+        document = {
+            "app": report.app,
+            "dryRun": report.dry_run,
+            **{
+                key: list(getattr(report, key))
+                for key in ("created", "updated", "unchanged", "resumed", "deleted")
+            },
+            "paused": dict(report.paused),
+            "diff": list(report.diff),
+            "warnings": list(report.warnings),
+        }
+        text = json.dumps(document, indent=2) if settings.output == "json" else dumped(document)
+        click.echo(text.rstrip("\n"))
+    elif settings.output == "name":
+        changed = (*report.created, *report.updated, *report.resumed, *report.deleted)
+        for name in dict.fromkeys((*changed, *report.paused)):
+            click.echo(name)
+    else:
+        for line in str(report).split("\n"):
+            click.echo(_output.safe(line))
+
+
+def _client(settings: Settings, worker: Worker) -> Client:
+    """The client for the cluster that the options name, or else for the worker's."""
+    if settings.target is None and worker.endpoints is not None:
+        own = worker.endpoints
+        listed = ",".join(own) if isinstance(own, list | tuple) else str(own)
+        settings = replace(settings, endpoints=listed)
+    if settings.credentials is None and worker.credentials is not None:
+        settings = replace(settings, credentials=str(worker.credentials))
+    return settings.client()

@@ -1,0 +1,48 @@
+"""The result of `Worker.sync`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, kw_only=True)
+class SyncReport:
+    """What `Worker.sync` changed, or would change in a dry run. Print it to see the difference.
+
+    Attributes:
+        app: The application's name.
+        dry_run: Nothing was changed.
+        created, updated, unchanged: The full names of the declared jobs.
+        resumed: Jobs that an earlier sync paused, and that are declared again.
+        deleted: Jobs that are no longer declared.
+        paused: Jobs that are no longer declared, each with its number of unfinished runs. A later
+            sync deletes them.
+        diff: The changed settings and times, as `tocsin job diff` prints them.
+        warnings: Options that probably do not have the intended effect.
+    """
+
+    app: str
+    dry_run: bool = False
+    created: tuple[str, ...] = ()
+    updated: tuple[str, ...] = ()
+    unchanged: tuple[str, ...] = ()
+    resumed: tuple[str, ...] = ()
+    deleted: tuple[str, ...] = ()
+    paused: Mapping[str, int] = field(default_factory=dict)
+    diff: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        lines = [*self.diff]
+        lines += [f"~ {name}: declared again, so it is resumed" for name in self.resumed]
+        lines += [f"- {name}" for name in self.deleted]
+        lines += [
+            f"! {name}: removed, but paused until a later sync; unfinished runs: {count}"
+            for name, count in self.paused.items()
+        ]
+        lines += [f"warning: {warning}" for warning in self.warnings]
+        kinds = ("created", "updated", "resumed", "deleted", "paused", "unchanged")
+        counts = [f"{len(names)} {kind}" for kind in kinds if (names := getattr(self, kind))]
+        title = f"{self.app} (dry run)" if self.dry_run else self.app
+        return "\n".join([*lines, f"{title}: {', '.join(counts) or 'no jobs'}"])

@@ -1,0 +1,227 @@
+"""The `Worker` methods that declare jobs in code and sync them.
+
+Job definitions are read by `tocsin._specs`, which is imported on first use: a worker that has only
+handlers does not load it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+
+from tocsin._parameters import Parameters
+from tocsin.client import AsyncClient, Client, Endpoints
+from tocsin.client._handlers import DEFAULT_QUEUE, declare
+from tocsin.client._portal import BorrowedPortal
+from tocsin.errors import SyncError
+from tocsin.sync_report import SyncReport
+from tocsin.worker import _declared
+from tocsin.worker._declared import JobFunction
+
+if TYPE_CHECKING:
+    from tocsin._specs.job_code import Declaration
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+_APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_HANDLER_OPTIONS = ("retry", "timeout", "executor", "interrupt", "grace")
+
+
+@dataclass(frozen=True)
+class _Registered:
+    parameters: Parameters
+    handler: Callable[..., Any]
+    options: Mapping[str, Any]
+
+
+class Application:
+    """The jobs that a worker declares."""
+
+    endpoints: Endpoints
+    credentials: str | Path | None
+    queues: tuple[str, ...]
+
+    if TYPE_CHECKING:
+
+        def add_handler(self, name: str, function: Callable[..., Any]) -> None: ...
+
+    def __init__(self, app: str | None) -> None:
+        if app is not None and not _APP_NAME.fullmatch(app):
+            raise ValueError(
+                f"{app!r} is not a valid application name: use 1 to 63 characters from "
+                "A-Za-z0-9._-, starting with a letter or digit"
+            )
+        self.app = app
+        self._declarations: dict[str, Declaration] = {}
+        self._registered: dict[str, _Registered] = {}  # by handler name
+        self._modules: set[str] = set()  # that declared jobs
+        self._declaration_errors: list[str] = []
+        self._own_client: Client | None = None
+        self._client_lock = threading.Lock()
+
+    @overload
+    def job(self, function: Callable[_P, _R], /) -> JobFunction[_P, _R]: ...
+
+    @overload
+    def job(
+        self, function: str | None = None, /, **options: Any
+    ) -> Callable[[Callable[_P, _R]], JobFunction[_P, _R]]: ...
+
+    def job(self, function: Callable[..., Any] | str | None = None, /, **options: Any) -> Any:
+        """A decorator that declares a job and registers the function as its handler.
+
+        Nothing is sent to the cluster until `sync`. The function receives the context only if it
+        has a parameter that is named `ctx` or annotated `Context`. Its other arguments are
+        converted to their annotated types. The decorator returns a `JobFunction`.
+
+        Args:
+            options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
+                `max_attempts`, and the options of `add_handler` except `raw`. `name`, which can
+                also be the first argument, defaults to the function's name. `handler` defaults to
+                `APP.FUNCTION`. Without a schedule, the job runs only on demand.
+
+        Raises:
+            ValueError: An option is unknown or invalid, or a name is taken.
+            TypeError: The function has a positional-only parameter.
+
+        Example:
+            >>> worker = Worker(app="shop")
+            >>> @worker.job(cron="0 7 * * *", tz="Europe/Berlin", args={"region": "eu"})
+            ... def digest(region: str) -> None: ...
+        """
+        if isinstance(function, str):
+            if "name" in options:
+                raise TypeError(f"the job has two names: {function!r} and {options['name']!r}")
+            options["name"], function = function, None
+
+        def add(function: Callable[..., Any]) -> JobFunction[..., Any]:
+            try:
+                return self._declare(_declared.undecorated(function), dict(options))
+            except Exception as error:
+                self._declaration_errors.append(f"a job could not be declared: {error}")
+                raise
+
+        return add if function is None else add(function)
+
+    def sync(
+        self, client: Client | None = None, *, prune: bool = True, dry_run: bool = False
+    ) -> SyncReport:
+        """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
+
+        All jobs are validated first. It changes only jobs that carry this application's label,
+        keeps pauses, and never cancels a run. A removed job that has unfinished runs is paused,
+        and a later sync deletes it.
+
+        Args:
+            client: Default: a client with the worker's endpoints and credentials.
+            prune: Remove the application's jobs that are no longer declared.
+            dry_run: Validate and report, but change nothing.
+
+        Raises:
+            SyncError: The worker has no `app`, an import failed, or a job was refused.
+            ApiError: A call failed. Repeat the sync.
+
+        Example:
+            >>> worker = Worker(app="shop")
+            >>> @worker.job(every="5m")
+            ... def poll() -> None: ...
+            >>> worker.sync(client).created
+            ('default/poll',)
+        """
+        from tocsin._specs import job_sync  # noqa: PLC0415
+
+        if self.app is None:
+            raise SyncError(['name the application that owns these jobs: Worker(app="shop")'])
+        # Python removes a module whose import raised, even if the program caught the error.
+        failed = sorted(self._modules - sys.modules.keys())
+        errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
+        if errors:
+            raise SyncError(errors)
+        declarations = list(self._declarations.values())
+        with contextlib.ExitStack() as stack:
+            client = client or self._own_client or stack.enter_context(self._new_client())
+            return job_sync.sync(client, self.app, declarations, prune=prune, dry_run=dry_run)
+
+    async def sync_async(
+        self,
+        client: AsyncClient | Client | None = None,
+        *,
+        prune: bool = True,
+        dry_run: bool = False,
+    ) -> SyncReport:
+        """Like `sync`, without blocking the event loop."""
+        if isinstance(client, AsyncClient):
+            blocking = Client(client._pool)
+            blocking._async, blocking._portal = client, BorrowedPortal(asyncio.get_running_loop())
+            client = blocking
+        return await asyncio.to_thread(self.sync, client, prune=prune, dry_run=dry_run)
+
+    def _declare(
+        self, function: Callable[..., Any], options: dict[str, Any]
+    ) -> JobFunction[..., Any]:
+        from tocsin._specs import job_code  # noqa: PLC0415
+
+        if not callable(function) or not hasattr(function, "__name__"):
+            raise TypeError(f"a job needs a function, got {function!r}")
+        own = {key: options.pop(key) for key in _HANDLER_OPTIONS if key in options}
+        prefix = f"{self.app}." if self.app else ""  # applications may share a queue
+        options = {key: value for key, value in options.items() if value is not None}
+        name = options.setdefault("handler", prefix + function.__name__)
+        if "queue" not in options and self.queues and DEFAULT_QUEUE not in self.queues:
+            if len(self.queues) > 1:
+                raise ValueError(
+                    f"{function.__name__}: the worker serves {' and '.join(self.queues)}; "
+                    "choose one with queue='...'"
+                )
+            options["queue"] = self.queues[0]
+        declaration = job_code.read(Parameters(function), options)
+        document = declaration.document
+        if other := self._declarations.get(document.name):
+            raise ValueError(
+                f"job {document.name} is already declared by {other.document.where}; "
+                "give one of them another name='...'"
+            )
+        known = self._registered.get(name)
+        if known is None:
+            handler = _declared.make_handler(declaration.parameters)
+            self.add_handler(name, handler, **own)
+            _declared.make_importable(handler, function)
+            known = self._registered[name] = _Registered(declaration.parameters, handler, own)
+        elif (known.parameters.function, known.options) != (function, own):
+            raise ValueError(
+                f"{document.where}: the handler {name!r} already has another function or other "
+                "options; give this job its own handler='...'"
+            )
+        self._declarations[document.name] = declaration
+        if function.__module__ in sys.modules:
+            self._modules.add(function.__module__)
+        made = _declared.Triggering(
+            document.name, known.parameters, known.handler, document.job.payload, self._client
+        ).function()
+        declare(made, name, raw=False, queues=(options.get("queue", DEFAULT_QUEUE),))
+        return made
+
+    def _client(self) -> Client:
+        """The client that declared functions trigger with."""
+        with self._client_lock:
+            if self._own_client is None:
+                self._own_client = self._new_client()
+            return self._own_client
+
+    def _use_client(self, client: Client | None) -> None:
+        """Replaces that client, for the test kit. None returns to the worker's endpoints."""
+        with self._client_lock:
+            previous, self._own_client = self._own_client, client
+        if previous is not None:
+            previous.close()
+
+    def _new_client(self) -> Client:
+        return Client(self.endpoints, credentials=self.credentials)

@@ -1,0 +1,190 @@
+"""What `Worker.job` makes of a function: a handler, a job definition, and ways to trigger it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from inspect import Parameter
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
+
+from tocsin import _values
+from tocsin._parameters import Parameters
+from tocsin.client import AsyncClient, Client
+from tocsin.client._triggered import TriggeredRun
+from tocsin.errors import AttemptFailed
+from tocsin.types import Run
+from tocsin.worker._attempt import ARGUMENTS_INVALID
+
+if TYPE_CHECKING:
+    from tocsin.context import Context
+
+_P = ParamSpec("_P")
+_R_co = TypeVar("_R_co", covariant=True)
+_Function = Callable[..., Any]
+
+_HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds its handler
+
+
+class JobFunction(Protocol[_P, _R_co]):
+    """A function that is declared with `Worker.job`. Calling it runs it directly, as before.
+
+    Attributes:
+        name: The job's full name, such as `default/report`.
+
+    Example:
+        >>> worker = Worker(app="shop")
+        >>> @worker.job
+        ... def receipt(order_id: int) -> str:
+        ...     return f"sent {order_id}"
+        >>> receipt(7), receipt.name, receipt.payload(7)
+        ('sent 7', 'default/receipt', b'{"order_id": 7}')
+    """
+
+    name: str
+    __name__: str
+
+    def __call__(self, *args: _P.args, **kwargs: _P.kwargs) -> _R_co: ...
+
+    def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
+        """Creates a run with these arguments, apart from `ctx`. They extend the job's `args`.
+
+        Raises:
+            TypeError, ValueError: The arguments do not match the function. Nothing was sent.
+            NotFound: The job has not been synced.
+        """
+
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
+        """Like `trigger`, without blocking the event loop."""
+
+    def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """Checks and encodes the arguments of a run, for `Client.trigger` or `Trigger`."""
+
+    def using(
+        self, client: Client | AsyncClient | None = None, **options: Any
+    ) -> JobFunction[_P, _R_co]:
+        """Returns a copy that triggers with this client and these options of `Client.trigger`."""
+
+
+@dataclass(frozen=True)
+class Triggering:
+    """The methods of a `JobFunction`."""
+
+    name: str
+    parameters: Parameters
+    handler: _Function
+    job_payload: bytes
+    default_client: Callable[[], Client]
+    client: Client | AsyncClient | None = None
+    options: Mapping[str, Any] = field(default_factory=dict)
+
+    def function(self) -> JobFunction[..., Any]:
+        """A real function, so that `inspect`, pickle and web frameworks treat it as before."""
+        original = self.parameters.function
+
+        def plain(*args: Any, **kwargs: Any) -> Any:
+            return original(*args, **kwargs)
+
+        async def awaited(*args: Any, **kwargs: Any) -> Any:
+            return await original(*args, **kwargs)
+
+        made = functools.wraps(original)(
+            awaited if inspect.iscoroutinefunction(original) else plain
+        )
+        for attribute in ("name", "trigger", "trigger_async", "payload", "using"):
+            setattr(made, attribute, getattr(self, attribute))
+        vars(made).update(
+            {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_payload": self.job_payload}
+        )
+        return cast("JobFunction[..., Any]", made)
+
+    def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
+        try:
+            given = self.parameters.named(args, kwargs)
+            payload = _values.encode(json.loads(self.job_payload or b"{}") | given)
+            self.parameters.check(payload, complete=True)
+        except (TypeError, ValueError) as error:
+            kind = TypeError if isinstance(error, TypeError) else ValueError
+            raise kind(f"{self.name}: {error}") from None
+        return payload
+
+    def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs trigger_async")
+        request = self._request(args, kwargs)
+        return (self.client or self.default_client()).trigger(self.name, **request)
+
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.trigger(self.name, **self._request(args, kwargs))
+        return await asyncio.to_thread(self.trigger, *args, **kwargs)
+
+    def using(
+        self, client: Client | AsyncClient | None = None, **options: Any
+    ) -> JobFunction[..., Any]:
+        allowed = inspect.signature(AsyncClient.trigger).parameters.keys()
+        if unknown := options.keys() - (allowed - {"self", "name", "payload"}):
+            raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
+        options = {**self.options, **options}
+        return replace(self, client=client or self.client, options=options).function()
+
+    def _request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        payload = self.payload(*args, **kwargs)
+        # Replacing the payload needs a higher role, so it is sent only if it adds something.
+        return {**self.options, "payload": payload if args or kwargs else None}
+
+
+def is_declared(function: object) -> bool:
+    """Whether `Worker.job` returned this very function. Other decorators copy its attributes."""
+    return function is not None and getattr(function, "_tocsin_declared", None) is function
+
+
+def undecorated(function: _Function) -> _Function:
+    return cast("_Function", vars(function)["__wrapped__"]) if is_declared(function) else function
+
+
+def as_handler(function: _Function) -> _Function:
+    """The function in the form that a worker calls, with the context first."""
+    return cast("_Function", getattr(function, _HANDLER)) if is_declared(function) else function
+
+
+def job_arguments(function: _Function) -> dict[str, Any]:
+    """The `args` of a declared function's job."""
+    return dict(json.loads(vars(function)["_tocsin_payload"] or b"{}"))
+
+
+def make_handler(parameters: Parameters) -> _Function:
+    """Returns a handler that decodes its arguments and calls the function."""
+    function = parameters.function
+
+    def decoded(arguments: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return parameters.decode(arguments)
+        except ValueError as error:
+            # Retryable, because a worker with newer code may accept it.
+            raise AttemptFailed(str(error), kind=ARGUMENTS_INVALID) from None
+
+    def plain(context: Context, /, **arguments: Any) -> Any:
+        return parameters.call(context, decoded(arguments))
+
+    async def awaited(context: Context, /, **arguments: Any) -> Any:
+        return await parameters.call(context, decoded(arguments))
+
+    handler = awaited if inspect.iscoroutinefunction(function) else plain
+    functools.update_wrapper(handler, function, updated=())
+    first = Parameter("_context", Parameter.POSITIONAL_ONLY)
+    vars(handler)["__signature__"] = inspect.Signature(
+        [first, *parameters.signature.parameters.values()]
+    )
+    return handler
+
+
+def make_importable(handler: _Function, function: _Function) -> None:
+    """Lets pickle find the handler as an attribute of the function, for `executor="process"`."""
+    with contextlib.suppress(AttributeError):  # such as a bound method
+        setattr(function, _HANDLER, handler)
+    handler.__qualname__ += f".{_HANDLER}"
