@@ -15,6 +15,8 @@ from tocsin import (
     Worker,
 )
 from tocsin.testing import Cluster
+from tocsin_node.leader import deadlines
+from tocsin_node.leader.dispatch import placement
 
 NOW = datetime(2026, 11, 29, 7, 0, 30, tzinfo=UTC)
 HOUR = timedelta(hours=1)
@@ -92,6 +94,23 @@ async def test_a_run_that_has_come_due_counts_for_the_overlap_policy():
         await c.client.trigger(JOB, delay=10)
         await c.advance("1m")
         assert [run.cause for run in await c.runs(JOB)] == [RunCause.TRIGGER]
+
+
+async def test_the_leader_forgets_cancelled_runs_and_keeps_the_others(monkeypatch):
+    monkeypatch.setattr(placement, "BATCH_MAX", 2)
+    monkeypatch.setattr(deadlines, "BATCH_MAX", 2)
+    async with Cluster.embedded(now=NOW) as c:
+        starts = await serve(c)
+        for name, handler in ((JOB, "h"), ("unserved", "none")):
+            await c.client.apply_job(Job(name=name, handler=handler, start_deadline=HOUR))
+        kept, lapsing = [await c.client.trigger(name, delay=HOUR) for name in (JOB, "unserved")]
+        for _ in range(30):
+            await c.client.cancel_runs([(await c.client.trigger(JOB, delay="300d")).name])
+        group = c._embedded._leader().group
+        assert len(group.dispatcher._placement._delayed) < 10
+        await c.advance("3h")
+        assert starts == [(kept.name, NOW + HOUR)]
+        assert (await c.client.get_run(lapsing.name)).state_reason == "start deadline passed"
 
 
 async def test_a_repeated_request_keeps_the_first_due_time():

@@ -63,6 +63,20 @@ async def test_roles_and_request_ids_apply(site):
     assert json.loads(listed.content)["jobs"] == []
 
 
+async def test_a_trigger_for_later(site):
+    later = "/v1/JobService/TriggerJobLater"
+    await site.http(CREATE, {"job": {"name": "a", "handler": "h"}})
+    for path, body in (
+        (later, {}),
+        (later, {"delay": "1s", "dueTime": "2020-01-01T00:00:00Z"}),
+        ("/v1/JobService/TriggerJob", {"delay": "7200s"}),
+    ):
+        assert (await site.http(path, {"name": "a", **body})).status == 400, body
+    assert (await site.http(later, {"name": "a", "delay": "7200s"})).status == 200
+    (run,) = [run async for run in site.client.list_runs()]
+    assert (run.due_time - run.create_time).total_seconds() == 7200
+
+
 async def test_bad_input_is_named_and_stores_nothing(site):
     job = {"name": "a", "handler": "h"}
     for body, word in (
