@@ -84,12 +84,20 @@ check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 	  || { echo 'stubs are not what proto/ says: run make proto' >&2; exit 1; }
 
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
-check-oldest: .venv/.installed .tools/oldest/.installed
+# Then tests for each library of the node extra, with its oldest version ahead of the locked one.
+OLDEST_TESTS := leader/test_metrics.py inputs/test_ics.py config/test_config.py schedule/test_cron_cases.py \
+  core/test_compat.py web/test_sessions.py web/test_api.py::test_the_http_api_page \
+  web/test_pages.py::test_a_team_sees_nothing_of_another \
+  api/test_tls.py::test_every_listener_serves_a_renewed_certificate_without_a_restart
+check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed
 	rm -rf build/oldest
 	$(BIN)/python -m hatchling build --target wheel --directory build/oldest
 	.tools/oldest/bin/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
 	.tools/oldest/bin/python -m pip check
 	$(BIN)/python -m scripts.check_oldest .tools/oldest/bin/python
+	.tools/oldest-node/bin/python -m pip check
+	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-node/lib/*/site-packages)" \
+	  $(BIN)/python -m pytest -q -W ignore::DeprecationWarning:dateutil.tz.tz $(addprefix tests/,$(OLDEST_TESTS))
 
 proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## generate the stubs again
 	scripts/generate_stubs.sh client
@@ -179,6 +187,7 @@ clean: ## remove what make made: environments, caches, build output
 .tools/mypy-protobuf/.installed: proto/mypy-protobuf.lock
 .tools/schemathesis/.installed: tests/openapi/requirements.lock
 .tools/oldest/.installed: proto/oldest.lock
+.tools/oldest-node/.installed: proto/oldest-node.lock proto/oldest.lock
 .tools/zensical/.installed: scripts/site/requirements.lock
 .tools/%/.installed:
 	rm -rf $(@D)

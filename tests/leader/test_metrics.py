@@ -7,6 +7,7 @@ import re
 import urllib.error
 import urllib.request
 
+import msgspec
 import pytest
 
 from tests.docs.pages import ROOT
@@ -112,6 +113,30 @@ async def test_queues_beyond_a_hundred_are_counted_together() -> None:
     assert "other" in labels
     assert measured._label("q0") == "q0"
     assert len(measured._queues) == QUEUES_MAX, "names beyond the hundred are kept"
+
+
+async def test_gauges_are_refreshed_after_a_member_is_removed():
+    node = Node()
+    engine, measured = node.engine, metrics(node)
+    engine.commit_index = engine.applied_index = 7
+    engine.members.committed = msgspec.structs.replace(engine.members.committed, removed=("n9",))
+    measured.refresh()  # prometheus-client before 0.22 raises for the missing label
+    assert value(measured, "tocsin_raft_commit_index") == 7
+
+
+async def test_a_failed_refresh_is_logged_once_and_tried_again(monkeypatch, caplog):
+    measured, calls = metrics(Node()), []
+
+    def refresh():
+        calls.append(1)
+        raise KeyError("n9") if len(calls) < 4 else asyncio.CancelledError
+
+    monkeypatch.setattr(measured, "refresh", refresh)
+    monkeypatch.setattr("tocsin_node.monitoring.metrics.REFRESH_S", 0)
+    with pytest.raises(asyncio.CancelledError):
+        await measured._refresh_often()
+    assert caplog.text.count("KeyError: 'n9'") == 1
+    caplog.clear()  # the error was expected
 
 
 @pytest.mark.parametrize("leads", [True, False])

@@ -23,6 +23,22 @@ def test_the_oldest_lock_pins_every_client_dependency_at_its_lower_bound():
     assert {name: locked.get(name) for name in bounds} == bounds
 
 
+def test_the_oldest_node_lock_pins_the_node_extra_at_its_lower_bounds():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    text = "".join((ROOT / f"proto/{name}.lock").read_text() for name in ("oldest", "oldest-node"))
+    locked = versions((line for line in text.splitlines() if line[0] not in "#-"), "==")
+    bounds = versions(
+        (line.replace("==", ">=") for line in project["optional-dependencies"]["node"]), ">="
+    )
+    assert {name: locked.get(name) for name in bounds} == bounds
+
+
+def test_the_client_allows_the_dateutil_that_botocore_and_celery_install():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    allowed = {each.name: each.specifier for each in map(Requirement, project["dependencies"])}
+    assert "2.9.0.post0" in allowed["python-dateutil"]
+
+
 def test_a_reinstall_keeps_a_newer_tzdata():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     lines = sum(project["optional-dependencies"].values(), project["dependencies"])

@@ -293,8 +293,15 @@ class Metrics:
             histogram.observe(queue, 0.0, count=0)
 
     async def _refresh_often(self) -> None:
+        failing = False
         while True:
-            self.refresh()
+            try:
+                self.refresh()
+                failing = False
+            except Exception:  # if this loop ended, the gauges would keep their old values
+                if not failing:
+                    log.exception("cannot refresh the gauges; trying again")
+                failing = True
             await asyncio.sleep(REFRESH_S)
 
     def refresh(self) -> None:
