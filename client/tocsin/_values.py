@@ -6,7 +6,9 @@ msgspec does the conversions. It is imported only when a value is not plain JSON
 from __future__ import annotations
 
 import datetime
+import functools
 import json
+import sys
 import types
 import typing
 from pathlib import PurePath
@@ -33,12 +35,27 @@ def decode(value: object, annotation: Any) -> Any:
     """Converts a parsed JSON value to the annotated type. Raises ValueError if it does not fit."""
     import msgspec  # noqa: PLC0415
 
+    if _needs_pydantic(annotation):
+        return _pydantic_adapter(annotation).validate_json(json.dumps(value))
     try:
         return msgspec.convert(value, annotation, str_keys=True, dec_hook=_decode_other)
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     except (TypeError, NameError) as error:
         return _decode_parts(value, annotation, error)
+
+
+def _needs_pydantic(annotation: Any) -> bool:
+    """Whether it uses one of pydantic's own types or constraints, such as `PositiveInt`."""
+    package = str(getattr(annotation, "__module__", "")).partition(".")[0]
+    if package in ("pydantic", "pydantic_core", "annotated_types"):
+        return "pydantic" in sys.modules
+    return any(map(_needs_pydantic, typing.get_args(annotation)))
+
+
+@functools.lru_cache(maxsize=1_024)
+def _pydantic_adapter(annotation: Any) -> Any:
+    return sys.modules["pydantic"].TypeAdapter(annotation)
 
 
 def _decode_parts(value: object, annotation: Any, unsupported: Exception) -> Any:
@@ -71,7 +88,7 @@ def _plain(value: object) -> Any:
 def _encode_other(value: Any) -> Any:
     if hasattr(type(value), "model_dump"):
         return value.model_dump(mode="json", by_alias=True)
-    if isinstance(value, PurePath):
+    if isinstance(value, PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
     # msgspec leaves subclasses of these to the hook.
     if isinstance(value, datetime.date | datetime.time):

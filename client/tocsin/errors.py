@@ -87,7 +87,7 @@ class NotAHandler(TocsinError):
 
 
 class SyncError(TocsinError):
-    """`Worker.sync` could not store the application's jobs.
+    """`Worker.sync`, or `Client.apply_jobs` with `check=True`, could not store every job.
 
     Attributes:
         refusals: One message for each problem.

@@ -18,7 +18,7 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 
-from tocsin import AttemptFailed, Context, Every, Job, OverlapPolicy, RunState, Worker
+from tocsin import AttemptFailed, Context, Cron, Every, Job, OverlapPolicy, RunState, Worker
 from tocsin._specs.job_documents import read_documents
 from tocsin.testing import Cluster, run_handler
 
@@ -58,6 +58,8 @@ VALUES = [
     (Customer | None, None, None),
     (list[Order], [Order(Decimal(2), CUSTOMER)], [{"total": "2", "customer": CUSTOMER_JSON}]),
     (dict[date, Decimal], {date(2027, 1, 2): Decimal(1)}, {"2027-01-02": "1"}),
+    (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com/a"), "https://example.com/a"),
+    (list[pydantic.AwareDatetime], [datetime(2027, 1, 2, tzinfo=UTC)], ["2027-01-02T00:00:00Z"]),
     (date | str, "today", "today"),
     (list[date | UUID], [date(2027, 1, 2)], ["2027-01-02"]),
 ]
@@ -89,10 +91,14 @@ def test_values_without_a_json_form_are_refused():
         run_handler(lambda ctx: circular)
 
 
-@pytest.mark.parametrize("arguments", [{"day": "soon"}, {"customer": {"since": 1}}, {"days": 1}])
+@pytest.mark.parametrize(
+    "arguments", [{"day": "soon"}, {"customer": {"since": 1}}, {"days": 1}, {"count": -1}]
+)
 def test_arguments_that_do_not_fit_fail_the_attempt(arguments):
     @Worker().job
-    def send(day: date | None = None, customer: Customer | None = None): ...
+    def send(
+        day: date | None = None, customer: Customer | None = None, count: pydantic.PositiveInt = 1
+    ): ...
 
     with pytest.raises(AttemptFailed, match=next(iter(arguments))) as raised:
         run_handler(send, **arguments)
@@ -153,6 +159,8 @@ def test_the_options_are_those_of_a_job_file():
         ({"max_atempts": 2}, "did you mean max_attempts"),
         ({"every": "often"}, "every: "),
         ({"schedule": "0 7 * * *"}, "cron"),
+        ({"timeout": 5}, "timeout: .*not a duration"),
+        ({"handler": print}, "handler name"),
         ({"command": "true"}, "does not apply to a function"),
         ({"args": {"a": object()}}, "args: "),
         ({"at": "+2h"}, "stays the same"),
@@ -171,6 +179,20 @@ def test_invalid_options_fail_where_they_are_written(options, message):
 
     with pytest.raises(ValueError, match=message):
         worker.job(**options)(other)
+
+
+def test_schedule_objects_and_written_durations_are_accepted():
+    worker = Worker()
+    hourly = Every(timedelta(hours=1))
+
+    @worker.job(schedule=Cron("0 7 * * *"), every=hourly, timeout="5m")
+    def poll(): ...
+
+    assert set(worker._declarations[poll.name].document.job.schedules) == {
+        Cron("0 7 * * *"),
+        hourly,
+    }
+    assert worker._handlers["poll"].timeout == timedelta(minutes=5)
 
 
 def test_a_handler_with_a_schedule_points_to_the_job_decorator():

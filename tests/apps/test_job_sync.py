@@ -277,3 +277,27 @@ def test_an_import_error_prevents_pruning(deploy, client, main, more, code):
     assert deploy("import shop_more\n", ONE + TWO).exit_code == 0
     assert deploy(main, more).exit_code == code
     assert names(client) == ["one", "two"]
+
+
+def test_apply_jobs_does_not_hide_refusals(client, caplog):
+    jobs = [Job(name="digest", handler="digest", schedules=[Cron("0 25 * * *")])]
+    assert not client.apply_jobs(jobs, check=False)[0].ok
+    assert caplog.messages == []
+    assert not client.apply_jobs(jobs)[0].ok
+    (warning,) = caplog.messages
+    assert "1 of 1 jobs were refused" in warning
+    with pytest.raises(SyncError, match=r"digest: .*25"):
+        client.apply_jobs([*jobs, Job(name="good", handler="h")], check=True)
+    assert names(client) == ["good"]
+
+
+async def test_a_declared_job_can_be_triggered_for_later(cluster, client):
+    worker = Worker(app="shop")
+    later = worker.job(work).using(delay="1h")
+    await cluster.serve(worker)
+    worker.sync()
+    run = later.trigger()
+    await cluster.advance("59m")
+    assert app().sync(client).paused == {"default/work": 1}
+    await cluster.advance("2m")
+    assert client.get_run(run.name).result_json == "done"

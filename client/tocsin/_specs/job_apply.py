@@ -85,7 +85,7 @@ def store_all(client: Client, documents: Sequence[Document], advance: Advance) -
     results: dict[str, JobResult] = {}
     for layer in layers(documents):
         for chunk in _chunks(layer):
-            answers = client.apply_jobs(document.job for document in chunk)
+            answers = client.apply_jobs((document.job for document in chunk), check=False)
             for document, result in zip(chunk, answers, strict=True):
                 results[document.name] = replace(result, name=document.name)
             advance(len(chunk))

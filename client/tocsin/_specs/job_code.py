@@ -15,9 +15,9 @@ from tocsin._input.tree import Fault, Node, matching_key
 from tocsin._parameters import Parameters
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
-from tocsin._specs.times import shown_duration
+from tocsin._specs.times import parse_duration, shown_duration
 from tocsin._specs.values import AFTER
-from tocsin.schedule import At, Cron, Every
+from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After
 from tocsin.worker._declared import is_declared
 
@@ -54,13 +54,12 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
         for key in options
         if matching_key(key, _OTHER_WORK) and keys.pop(key) is not None
     ]
+    objects = _take_schedules(keys)
     if keys.pop("schedule", None) is not None:
-        faults.append(Fault("schedule", "unknown key; use cron, every, at or schedules"))
+        faults.append(
+            Fault("schedule", "expected Cron, Every or At; for text, use cron, every or at")
+        )
     payload = _payload(keys.pop("args", {}), faults)
-    objects = []
-    if isinstance(listed := keys.get("schedules"), list | tuple):
-        objects = [each for each in listed if isinstance(each, Cron | Every | At)]
-        keys["schedules"] = [each for each in listed if each not in objects]
     parsed = Parsed(_node(keys, line), faults, [])
     job = job_from(parsed)
     if job is not None and APP_LABEL in job.labels:
@@ -70,6 +69,28 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
     job = replace(job, payload=payload, schedules=(*job.schedules, *objects))
     warnings = tuple(f"{where}: {warning}" for warning in parsed.warnings)
     return Declaration(Document(where, job, parsed.node), parameters, warnings)
+
+
+def duration(key: str, value: object) -> timedelta:
+    """Reads a handler option that is a duration. Raises ValueError."""
+    try:
+        return value if isinstance(value, timedelta) else parse_duration(str(value))
+    except ValueError as error:
+        raise ValueError(f"{key}: {error}") from None
+
+
+def _take_schedules(keys: dict[str, Any]) -> list[Schedule]:
+    """Removes and returns the schedules that are given as objects instead of text."""
+    objects: list[Schedule] = []
+    for key in ("cron", "every", "at", "schedule", "schedules"):
+        value = keys.get(key)
+        listed = value if isinstance(value, list | tuple) else [value]
+        if found := [each for each in listed if isinstance(each, Cron | Every | At)]:
+            objects += found
+            del keys[key]
+            if others := [each for each in listed if each not in found]:
+                keys[key] = others
+    return objects
 
 
 def _payload(args: object, faults: list[Fault]) -> bytes:

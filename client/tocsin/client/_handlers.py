@@ -105,7 +105,7 @@ def job_of(
         if job is not None:
             raise TypeError(f"the job has two names: {job!r} and {dict(fields)['name']!r}")
         others: dict[str, Any] = dict(fields)
-        job, fields = others.pop("name"), cast("JobFields", others)
+        job, fields = str(others.pop("name")), cast("JobFields", others)
     for key in fields.keys() & _FILE_WORDS.keys():
         raise TypeError(
             f"{key} is a key of job files and @worker.job; here, use {_FILE_WORDS[key]}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import dataclasses
+import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Unpack
@@ -20,7 +21,7 @@ from tocsin.client._later import trigger_later
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
-from tocsin.errors import Conflict, InvalidArgument
+from tocsin.errors import Conflict, InvalidArgument, SyncError
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import (
     Applied,
@@ -34,6 +35,8 @@ from tocsin.types import (
     Trigger,
 )
 from tocsin.v1 import job_pb2
+
+log = logging.getLogger("tocsin.client")
 
 UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # of one ApplyJobs call,
@@ -182,7 +185,7 @@ class JobCalls(RunCalls):
         return dataclasses.replace(applied, differences=differences)
 
     async def apply_jobs(
-        self, jobs: Iterable[Job], *, request_id: str | None = None
+        self, jobs: Iterable[Job], *, request_id: str | None = None, check: bool | None = None
     ) -> list[JobResult]:
         """Creates or replaces many jobs in batches, which is much faster than `apply_job`.
 
@@ -191,17 +194,19 @@ class JobCalls(RunCalls):
         Args:
             request_id: Each batch uses this ID with its number appended, so a repeated call must
                 have the same jobs in the same order.
+            check: If a job is rejected: True raises `SyncError` once the others are stored, None
+                logs a warning, and False does neither.
 
         Returns:
-            One result per job, in order. A rejected job does not affect the others or raise an
-            exception, so check each result's `ok`.
+            One result per job, in order. A rejected job does not affect the others, and its
+            result is not `ok`.
 
         Raises:
             ApiError: A batch failed, and some jobs may have been stored. Repeat the call.
 
         Example:
             >>> jobs = [Job(name=name, handler="report") for name in ("eu", "us", "Not valid")]
-            >>> [result.ok for result in client.apply_jobs(jobs)]
+            >>> [result.ok for result in client.apply_jobs(jobs, check=False)]
             [True, True, False]
         """
         request_id = request_id_or_new(request_id)
@@ -219,6 +224,13 @@ class JobCalls(RunCalls):
             for call in calls:
                 call.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
+        if check is not False and (refused := [each for each in results if not each.ok]):
+            messages = [f"{each.name}: {each.message}" for each in refused]
+            if check:
+                raise SyncError(messages, partial=True)
+            log.warning(
+                "%d of %d jobs were refused, such as %s", len(refused), len(results), messages[0]
+            )
         return results
 
     async def _apply_batch(self, batch: job_pb2.ApplyJobsRequest) -> list[JobResult]:

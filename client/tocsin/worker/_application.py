@@ -172,9 +172,12 @@ class Application:
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
         own = {key: options.pop(key) for key in _HANDLER_OPTIONS if key in options}
+        for key in ("timeout", "grace"):
+            if own.get(key) is not None:
+                own[key] = job_code.duration(key, own[key])
         prefix = f"{self.app}." if self.app else ""  # applications may share a queue
         options = {key: value for key, value in options.items() if value is not None}
-        name = options.setdefault("handler", prefix + function.__name__)
+        name = str(options.setdefault("handler", prefix + function.__name__))
         if "queue" not in options and self.queues and DEFAULT_QUEUE not in self.queues:
             if len(self.queues) > 1:
                 raise ValueError(
