@@ -20,6 +20,7 @@ CHUNK = 5_000  # jobs in flight, which bounds memory
 
 # Rejections that depend on other jobs, which the files may be about to change.
 _OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND"})
+_INVALID = (FailedPrecondition, InvalidArgument, NotFound)
 
 Advance = Callable[[int], None]  # called with the number of jobs just finished
 
@@ -33,19 +34,25 @@ def refusals(documents: Sequence[Document], answers: Iterable[Applied | ApiError
 
 
 def validate_all(
-    client: Client, documents: Sequence[Document], advance: Advance, names: Set[str] = frozenset()
+    client: Client,
+    documents: Sequence[Document],
+    advance: Advance,
+    names: Set[str] = frozenset(),
+    *,
+    refused: tuple[type[ApiError], ...] = _INVALID,
 ) -> Iterator[Applied | ApiError]:
     """What applying each document would do, or why the cluster refuses it. Stores nothing.
 
     Args:
         names: full names of jobs that are in the files as well.
+        refused: The errors that are returned for their document. Others are raised.
     """
     names = names | {document.name for document in documents}
 
     def answer(document: Document) -> Applied | ApiError:
         try:
             return _validated(client, document.job, names)
-        except (FailedPrecondition, InvalidArgument, NotFound) as error:
+        except refused as error:
             return error
 
     with ThreadPoolExecutor(CALLS_MAX) as threads:

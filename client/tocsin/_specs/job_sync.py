@@ -46,7 +46,7 @@ def sync(
     owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
-    answers = list(validate_all(client, documents, lambda count: None))
+    answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
     valid = [
         (document, answer)
         for document, answer in zip(documents, answers, strict=True)
