@@ -292,6 +292,11 @@ class Control:
         self._cause: ControlFlow | None = None
         self._callbacks: tuple[Callable[[ControlFlow], None], ...] = ()
 
+    @property
+    def captures_logging(self) -> bool:
+        """Whether the attempt's `logging` records belong in its log."""
+        return False
+
     def remaining(self) -> float:
         """Seconds until the attempt timeout."""
         return float("inf")

@@ -112,6 +112,9 @@ async def test_each_handler_gets_its_own_records_and_traceback(site, caplog):
         for run in runs.values():
             await site.client.wait_run(run, 30)
     assert len(site.logs_on("n1")) == 3
+    code, output, notes = await site.shell(f"tocsin logs {runs['private']}")
+    assert (code, output) == (0, b"")
+    assert "`print` is captured only with" in str(notes)
     for name in ("waits", "fails", "process"):
         first, *rest = (await site.read(runs[name])).decode().splitlines()
         assert first.endswith(f" INFO app: from default/{name}")

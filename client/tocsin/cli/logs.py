@@ -85,6 +85,11 @@ def _print(chunks: Iterable[LogChunk]) -> None:
         if chunk.excerpt:
             instead = "; showing the excerpt from the run's record" if chunk.data else ""
             _output.note(f"no log is available for this attempt{instead}")
+            if not chunk.data:
+                _output.note(
+                    "a Python handler's log holds its `logging` records at the enabled levels; "
+                    '`print` is captured only with executor="process"'
+                )
         if sys.stdout.isatty():
             text = decoder.decode(bytes(chunk)).replace("\r\n", "\n")
             click.echo(_BETWEEN_BREAKS.sub(lambda part: _output.safe(part[0]), text), nl=False)

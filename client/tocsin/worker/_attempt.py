@@ -27,7 +27,7 @@ from tocsin.context import Context, Control, enter, partly
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
-from tocsin.worker import _output, _process
+from tocsin.worker import _logging, _output, _process
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
 from tocsin.worker._hooks import Hooks
@@ -177,6 +177,7 @@ class Host:
     logs: Uploader | None = None
     hooks: Hooks | None = None
     secrets: Secrets = field(default_factory=Secrets)
+    capture_logging: bool = False
     ended: list[Ended] = field(default_factory=list)
     traced: bool = field(default_factory=spans.enabled)
 
@@ -224,6 +225,7 @@ class Attempt(Control):
 
     def secret(self, namespace: str, name: str) -> str:
         value = self._host.secrets.get(namespace, name)
+        _logging.install()
         revealed.add(value)
         return value
 
@@ -248,6 +250,10 @@ class Attempt(Control):
     @property
     def uploader(self) -> Uploader | None:
         return self._host.logs
+
+    @property
+    def captures_logging(self) -> bool:
+        return self._host.capture_logging
 
     def log(self, data: bytes, *, in_report: bool = False) -> None:
         if self.uploader is not None:

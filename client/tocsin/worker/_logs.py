@@ -15,16 +15,15 @@ import os
 import random
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, web_access
 from tocsin._transport.channel import Pool, quiet_poller
-from tocsin.context import current
 from tocsin.errors import ApiError, NotAllowed, Unavailable
 from tocsin.worker._lease import Key, Lease
-from tocsin.worker._output import LOG_FORMAT, RESULT_BYTES_MAX
+from tocsin.worker._output import RESULT_BYTES_MAX
 from tocsin.worker._spool import Budget, Spool
 
 if TYPE_CHECKING:
@@ -232,33 +231,3 @@ def _fits_excerpt(spool: Spool) -> bool:
         return False
     size = len(json.dumps(text, ensure_ascii=False).encode())
     return size <= EXCERPT_BYTES and "\ufffd" not in text
-
-
-class _Capture(logging.Handler):
-    """Copies the records that one worker's handlers log to their attempts' logs."""
-
-    def __init__(self, uploader: Uploader) -> None:
-        super().__init__()
-        self._uploader = uploader
-        self.setFormatter(logging.Formatter(LOG_FORMAT))
-
-    def handle(self, record: logging.LogRecord) -> bool:
-        if record.name.partition(".")[0] != "tocsin":
-            # LookupError outside of a handler; other log handlers report a malformed record.
-            with contextlib.suppress(Exception):
-                control = current().control
-                if getattr(control, "uploader", None) is self._uploader:
-                    control.log(f"{self.format(record)}\n".encode(errors="backslashreplace"))
-        return True
-
-
-@contextlib.contextmanager
-def capturing(uploader: Uploader, *, enabled: bool) -> Iterator[None]:
-    """Captures log records, unless logging is unconfigured: a handler would disable basicConfig."""
-    root, capture = logging.getLogger(), _Capture(uploader)
-    if enabled and root.handlers:
-        root.addHandler(capture)
-    try:
-        yield
-    finally:
-        root.removeHandler(capture)

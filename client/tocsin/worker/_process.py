@@ -1,7 +1,7 @@
 """Handlers in processes of their own, for work that holds the interpreter or must be killed.
 
     worker ── stop requests ──▶ child: the main thread runs the handler
-           ◀── progress, checkpoints, outcome ──
+           ◀── progress, checkpoints, secrets to mask, log records, outcome ──
 
 The supervisor starts a new interpreter for each attempt, which imports the handler's module as
 multiprocessing's "spawn" does. The supervisor also enforces the grace period and the lease.
@@ -14,7 +14,6 @@ import contextlib
 import functools
 import inspect
 import itertools
-import logging
 import multiprocessing
 import multiprocessing.spawn
 import os
@@ -38,6 +37,7 @@ from tocsin._tracing import spans
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails
+from tocsin.worker import _logging
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._output import LOG_FORMAT, Output
@@ -181,6 +181,9 @@ def _listen(pipe: Connection, control: Control, outcome: dict[str, Any]) -> None
                 control.progress = values[0]
             elif kind == "checkpoint":
                 _save(pipe, control, *values)
+            elif kind == "record":
+                if control.captures_logging:
+                    control.log(text_of(values[0]).encode())
             elif kind == "secret":
                 revealed.add(values[1])
                 _send(pipe, ("saved", values[0], None))
@@ -232,7 +235,7 @@ def main() -> None:
     multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
     work = pickle.load(sys.stdin.buffer)  # noqa: S301 - as above
     importing.clear()
-    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)  # unless the import configured it
+    _logging.print_by_default(LOG_FORMAT)
     _call(work, pipe)
     # Threads and pools that the handler left open must not keep the attempt running.
     for child in multiprocessing.active_children():
@@ -244,6 +247,8 @@ def _call(work: Work, pipe: Connection) -> None:
     control = _ChildControl(pipe, work.ends, work.secrets)
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
+    pid = os.getpid()  # a process that the handler forks must not write to the pipe
+    _logging.forward(lambda line: control.send(("record", line)) if os.getpid() == pid else None)
 
     def call() -> bytes:
         interrupt = Interrupt(control) if work.interrupt else None

@@ -34,7 +34,7 @@ from tocsin.client import Endpoints
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
-from tocsin.worker import _process, _signals, _variables
+from tocsin.worker import _logging, _process, _signals, _variables
 from tocsin.worker._application import Application
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._attempt import (
@@ -47,7 +47,7 @@ from tocsin.worker._attempt import (
 )
 from tocsin.worker._executor import Handover, Runner
 from tocsin.worker._hooks import Hooks, check_hook
-from tocsin.worker._logs import FLUSH_S, Uploader, capturing
+from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._secrets import Secrets
 from tocsin.worker._session import Ended, Identity, Session
@@ -314,9 +314,9 @@ class Worker(Application):
         After the first signal, it takes no more runs and waits for its attempts. A second signal
         stops them, and a third kills the process. Signals are handled only on the main thread.
 
-        If logging is not configured, it logs to stderr at level INFO. It also makes the garbage
-        collector run less often, unless the program has changed the thresholds. `serve` does
-        neither.
+        It prints log records that the program has no handler for to stderr, from level INFO. It
+        also makes the garbage collector run less often, unless the program has changed the
+        thresholds. `serve` does neither.
 
         Raises:
             ApiError: The cluster rejected the worker.
@@ -330,8 +330,7 @@ class Worker(Application):
         except ConfigError as error:
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
-        if not logging.getLogger().handlers:
-            logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+        _logging.print_by_default()
         with _seldom_collecting():
             asyncio.run(self._run())
 
@@ -356,9 +355,9 @@ class Worker(Application):
             target=self._session_main, args=(session, finished), name="tocsin-session", daemon=True
         )
         drainer = asyncio.create_task(self._drain_on(stop)) if stop is not None else None
-        thread.start()
         try:
-            with _signals.reset_in_children(), capturing(logs, enabled=self.capture_logging):
+            with _signals.reset_in_children(), _logging.serving(capture=self.capture_logging):
+                thread.start()
                 await asyncio.shield(finished)
         except asyncio.CancelledError:
             flush_s = 1.0
@@ -417,7 +416,16 @@ class Worker(Application):
         ends: Handover[list[Ended]] = Handover(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
-        self._host = Host(self.worker_id, self._setting, session.save, ends, logs, hooks, secrets)
+        self._host = Host(
+            self.worker_id,
+            self._setting,
+            session.save,
+            ends,
+            logs,
+            hooks,
+            secrets,
+            self.capture_logging,
+        )
         self._threads = ThreadRunner(ends.send, new_context)
         runner = Runner(self._host.tell, new_context)
         self._begun = Handover(

@@ -1,0 +1,77 @@
+"""Finds the attempt that a thread works for, so that its log records reach that attempt's log.
+
+Threads do not inherit context variables. `install` therefore wraps `Thread.start` and
+`ThreadPoolExecutor.submit`. Outside an attempt the wrappers do nothing, and inside one they only
+note the attempt: the thread's context variables stay as they would be.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import functools
+import threading
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from tocsin.context import Control, current
+
+_owners: weakref.WeakKeyDictionary[threading.Thread, weakref.ref[Control]] = (
+    weakref.WeakKeyDictionary()
+)
+_local = threading.local()
+
+
+def current_control() -> Control | None:
+    """The attempt that this task or thread works for, if any."""
+    try:
+        return current().control
+    except LookupError:
+        owner = _owners.get(threading.current_thread()) if _owners else None
+        return None if owner is None else owner()
+
+
+@functools.cache
+def install() -> None:
+    """Wraps the two functions, once in a process."""
+    start = threading.Thread.start
+    submit: Callable[..., Any] = concurrent.futures.ThreadPoolExecutor.submit
+    # Its calls are pickled, and run where this module's state does not exist.
+    isolated = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
+
+    @functools.wraps(start)
+    def start_for_attempt(thread: threading.Thread) -> None:
+        # A pool's threads, like the worker's own, serve other attempts later.
+        is_shared = getattr(_local, "submitting", False) or thread.name.startswith("tocsin")
+        if not is_shared and (owner := _owner()) is not None:
+            _owners[thread] = owner
+        start(thread)
+
+    @functools.wraps(submit)
+    def submit_for_attempt(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if (owner := _owner()) is None or isinstance(pool, isolated):
+            return submit(pool, function, *args, **kwargs)
+        _local.submitting = True
+        try:
+            return submit(pool, functools.partial(_call_for, owner, function), *args, **kwargs)
+        finally:
+            _local.submitting = False
+
+    threading.Thread.start = start_for_attempt  # type: ignore[method-assign, assignment]
+    concurrent.futures.ThreadPoolExecutor.submit = submit_for_attempt  # type: ignore[method-assign]
+
+
+def _owner() -> weakref.ref[Control] | None:
+    control = current_control()
+    return weakref.ref(control) if control is not None and control.captures_logging else None
+
+
+def _call_for(
+    owner: weakref.ref[Control], function: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    thread = threading.current_thread()
+    _owners[thread] = owner
+    try:
+        return function(*args, **kwargs)
+    finally:
+        _owners.pop(thread, None)

@@ -1,0 +1,232 @@
+"""Fits the worker into an application's `logging` configuration, whenever that is applied.
+
+The worker adds no log handler: the next `dictConfig` would remove it, it would disable
+`basicConfig`, and it would miss loggers that do not propagate. It wraps `Logger.callHandlers`
+instead, which every record passes once, after its logger's level and filters. There a record is
+masked, copied to its attempt's log, and printed if the application has no handler for it.
+
+The wrapper stays installed, because another library may have wrapped it in turn.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from tocsin.worker import _helper_threads
+from tocsin.worker._output import LOG_FORMAT
+from tocsin.worker._secrets import revealed
+from tocsin.worker._text import encodable
+
+CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
+
+_FORMATTER = logging.Formatter(LOG_FORMAT)
+_STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
+_OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
+# Nobody disables this logger by name, so it shows that `disable_existing_loggers` was applied.
+_canary = logging.getLogger("tocsin.canary")
+_canary.disabled = any(logger.disabled for logger in _OWN_LOGGERS)
+
+
+class _Level(int):
+    """A level that can be recognised by its identity."""
+
+
+# As the root's level, it enables INFO records for run logs, but not for the application's handlers.
+_RUN_LOGS_ONLY = _Level(logging.INFO)
+
+
+@dataclass
+class _State:
+    """The settings of this process.
+
+    Attributes:
+        console: prints the records that the application has no handler for.
+        to_parent: in an attempt's process, adds text to the run log.
+        capturing: the number of running workers that capture records.
+    """
+
+    console: logging.Handler | None = None
+    to_parent: Callable[[str], object] | None = None
+    capturing: int = 0
+
+
+_state = _State()
+_lock = threading.Lock()
+
+
+def print_by_default(line_format: str = CONSOLE_FORMAT) -> None:
+    """Unless the root logger has handlers, prints INFO records that no handler takes to stderr."""
+    install()
+    if logging.root.handlers:
+        return
+    _state.console = logging.StreamHandler()
+    _state.console.setFormatter(logging.Formatter(line_format))
+    if logging.root.level == logging.WARNING or logging.root.level is _RUN_LOGS_ONLY:
+        logging.root.setLevel(logging.INFO)
+
+
+def forward(to_parent: Callable[[str], object]) -> None:
+    """In an attempt's process, forwards the records that its output does not already contain."""
+    _state.to_parent = to_parent
+
+
+@contextlib.contextmanager
+def serving(*, capture: bool) -> Iterator[None]:
+    """Prepares logging for a worker's lifetime. With `capture`, INFO is enabled by default."""
+    install()
+    root = logging.root
+    with _lock:
+        _state.capturing += capture
+        if capture:
+            _helper_threads.install()
+            if not root.handlers and root.level == logging.WARNING:
+                root.setLevel(_RUN_LOGS_ONLY)
+    try:
+        yield
+    finally:
+        with _lock:
+            _state.capturing -= capture
+            if not _state.capturing and root.level is _RUN_LOGS_ONLY:
+                root.setLevel(logging.WARNING)
+
+
+def install() -> None:
+    """Wraps `logging`, once in a process."""
+    with _lock:
+        _install()
+
+
+@functools.cache
+def _install() -> None:
+    original = logging.Logger.callHandlers
+
+    @functools.wraps(original)
+    def call_handlers(logger: logging.Logger, record: logging.LogRecord) -> None:
+        if revealed.masker is not None:
+            _mask(record)
+        if logger.name.partition(".")[0] != "tocsin":
+            with contextlib.suppress(Exception):  # log handlers report a malformed record
+                _capture(logger, record)
+        if logger.getEffectiveLevel() is _RUN_LOGS_ONLY and record.levelno < logging.WARNING:
+            return
+        if (console := _state.console) is not None:
+            if _is_unhandled(logger):
+                console.handle(record)
+                return
+            _keep_format(console)
+        original(logger, record)
+
+    logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign, assignment]
+    for logger in _OWN_LOGGERS:
+        _keep_enabled(logger)
+
+
+def _keep_enabled(logger: logging.Logger) -> None:
+    """Exempts a logger from `disable_existing_loggers`, which is on by default."""
+
+    def get(self: logging.Logger) -> bool:
+        return bool(vars(self).get("disabled")) and not _canary.disabled
+
+    def put(self: logging.Logger, disabled: bool) -> None:
+        vars(self)["disabled"] = disabled
+
+    base = type(logger)
+    logger.__class__ = type(base.__name__, (base,), {"disabled": property(get, put)})
+
+
+def _capture(logger: logging.Logger, record: logging.LogRecord) -> None:
+    if _state.to_parent is not None:
+        if not (_state.console and _is_unhandled(logger)) and not _is_printed(logger, record):
+            _state.to_parent(_line(record))
+    elif _state.capturing:
+        control = _helper_threads.current_control()
+        if control is not None and control.captures_logging:
+            control.log(_line(record).encode(errors="backslashreplace"))
+
+
+def _line(record: logging.LogRecord) -> str:
+    """Formats a record, without leaving this format's traceback cached for other handlers."""
+    cached = record.exc_text
+    try:
+        return f"{_FORMATTER.format(record)}\n"
+    finally:
+        record.exc_text = cached
+
+
+def _chain(logger: logging.Logger) -> list[logging.Logger]:
+    """The loggers whose handlers receive this logger's records."""
+    chain = [logger]
+    while logger.propagate and logger.parent is not None:
+        logger = logger.parent
+        chain.append(logger)
+    return chain
+
+
+def _is_unhandled(logger: logging.Logger) -> bool:
+    """Whether its records reach an unconfigured root, and pass only null handlers on the way."""
+    if logging.root.handlers:
+        return False
+    while True:
+        for handler in logger.handlers:
+            if not isinstance(handler, logging.NullHandler):
+                return False
+        if not logger.propagate or logger.parent is None:
+            return logger is logging.root
+        logger = logger.parent
+
+
+def _is_printed(logger: logging.Logger, record: logging.LogRecord) -> bool:
+    """Whether the record may go to stdout or stderr. Only file and null handlers are ruled out."""
+    handlers = [handler for each in _chain(logger) for handler in each.handlers]
+    if not handlers:
+        return record.levelno >= logging.WARNING  # by `logging.lastResort`
+    return any(
+        record.levelno >= handler.level
+        and not isinstance(handler, logging.FileHandler | logging.NullHandler)
+        for handler in handlers
+    )
+
+
+def _keep_format(console: logging.Handler) -> None:
+    """Sets our format on the handler that a call such as `logging.info` adds to an empty root."""
+    for handler in logging.root.handlers:
+        is_plain = type(handler) is logging.StreamHandler and handler.stream is sys.stderr
+        if is_plain and getattr(handler.formatter, "_fmt", None) is logging.BASIC_FORMAT:
+            handler.setFormatter(console.formatter)
+
+
+def _mask(record: logging.LogRecord) -> None:
+    """Masks revealed secrets in a record, keeping its structure where that is enough."""
+    fields = vars(record)
+    for name in (fields.keys() - _STANDARD_FIELDS) | {"args", "exc_text", "stack_info"}:
+        fields[name] = _masked(fields.get(name))
+    if isinstance(record.msg, dict):
+        record.msg = _masked(record.msg)
+    with contextlib.suppress(Exception):  # log handlers report a malformed record
+        message = record.getMessage()
+        if (masked := _masked(message)) is not message:
+            record.msg, record.args = masked, ()
+    with contextlib.suppress(Exception):
+        trace = _FORMATTER.formatException(record.exc_info) if record.exc_info else ""
+        if (masked := _masked(trace)) is not trace:
+            record.exc_info, record.exc_text = None, record.exc_text or masked
+
+
+def _masked(value: Any, depth: int = 4) -> Any:
+    """The same object, unless it is text with a secret or a plain container."""
+    if isinstance(value, str):
+        text = encodable(value)
+        masked = revealed.mask(text)
+        return value if masked == text else masked
+    if depth and type(value) in (tuple, list):
+        return type(value)(_masked(item, depth - 1) for item in value)
+    if depth and type(value) is dict:
+        return {key: _masked(item, depth - 1) for key, item in value.copy().items()}
+    return value
