@@ -13,7 +13,7 @@ from tests.release.single_node import USER_PROGRAM, single_node
 IMPORT_ALL = """
 import importlib, pkgutil, tocsin
 for module in pkgutil.walk_packages(tocsin.__path__, "tocsin."):
-    if module.name != "tocsin.__main__":
+    if module.name != "tocsin.__main__" and not module.name.startswith("tocsin.django"):
         importlib.import_module(module.name)
 """
 

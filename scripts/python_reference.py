@@ -25,6 +25,7 @@ SECTIONS = {
     "Errors": ("errors",),
     "Fencing and idempotency": ("fencing", "idempotency"),
     "Webhooks": ("webhooks",),
+    "Django": ("django",),
     "Testing": ("testing",),
 }
 # Modules that define or export internals too. Only the names that `tocsin` exports are listed.

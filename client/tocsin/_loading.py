@@ -24,6 +24,11 @@ def is_reference(text: str) -> bool:
     return all(part.isidentifier() for part in (*module.split("."), *attribute.split(".")))
 
 
+def check_reference(text: str) -> None:
+    if not is_reference(text):
+        raise LoadError(f"{text!r} must have the form module:attribute, as in jobs:worker")
+
+
 def load_worker(reference: str) -> Worker:
     """Imports `module:attribute`, looking in the current directory first.
 
@@ -34,8 +39,7 @@ def load_worker(reference: str) -> Worker:
     """
     from tocsin.worker import Worker  # noqa: PLC0415 - needs grpc
 
-    if not is_reference(reference):
-        raise LoadError(f"{reference!r} must have the form module:attribute, as in jobs:worker")
+    check_reference(reference)
     name, _, attribute = reference.partition(":")
     if name.endswith(".py") and os.path.isfile(name):
         name = name.removesuffix(".py")

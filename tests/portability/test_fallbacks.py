@@ -32,8 +32,9 @@ for module, names in {
         delattr(module, name)
 
 import tocsin
+programs = ("tocsin.__main__", "tocsin._supervisor.monitor", "tocsin.django.project")
 for module in pkgutil.walk_packages(tocsin.__path__, "tocsin."):
-    if module.name not in ("tocsin.__main__", "tocsin._supervisor.monitor"):  # programs
+    if module.name not in programs:
         importlib.import_module(module.name)
 tocsin.cli.main()
 """

@@ -54,7 +54,7 @@ def public_names():
         "tocsin",
         *(each.name for each in pkgutil.walk_packages(tocsin.__path__, "tocsin.")),
     ]:
-        if re.search(r"\.(_|cli\b|v1\b)", name):
+        if re.search(r"\.(_|cli\b|v1\b|django\.)", name):
             continue
         module = importlib.import_module(name)
         defined = re.findall(

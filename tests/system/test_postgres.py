@@ -3,62 +3,27 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
-import subprocess
-import tempfile
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
-from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import psycopg
 import pytest
 from psycopg.rows import class_row, dict_row, scalar_row
 
+from tests.support.postgres import running_postgres
 from tests.support.sql_guards import FENCE, WITHIN, SqlGuardTests, connections, rows
 from tocsin import LeaseLost
 from tocsin.fencing import SqlFence, require_row
 from tocsin.idempotency import create_table, once
 
 
-def postgres_program(name: str) -> str | None:
-    """Programs of the server are often not on PATH."""
-    folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    return shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *map(str, folders)]))
-
-
 @pytest.fixture(scope="session")
-def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server of its own, on a socket in a folder; as another user where this one is root."""
-    initdb, pg_ctl = postgres_program("initdb"), postgres_program("pg_ctl")
-    if initdb is None or pg_ctl is None:
-        stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        stop("PostgreSQL is not installed")
-    folder = Path(tempfile.mkdtemp(prefix="tocsin-pg-"))  # a socket's path must be short
-    user: dict[str, Any] = {}
-    if os.geteuid() == 0:
-        user = {"user": "postgres", "group": "postgres", "extra_groups": []}
-        shutil.chown(folder, "postgres", "postgres")
-    data = folder / "data"
-
-    def run(*command: object) -> None:
-        words = [str(word) for word in command]
-        quiet: Any = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        subprocess.run(words, check=True, timeout=WITHIN, cwd="/", **quiet, **user)
-
-    options = f"-k {folder} -c listen_addresses= -c fsync=off"
-    try:
-        run(initdb, "-D", data, "-U", "tocsin", "-A", "trust", "--no-sync")
-        run(pg_ctl, "-D", data, "-w", "-o", options, "start")
-        yield f"host={folder} user=tocsin dbname=postgres"
-    finally:
-        with contextlib.suppress(subprocess.CalledProcessError):
-            run(pg_ctl, "-D", data, "-w", "-m", "immediate", "stop")
-        shutil.rmtree(folder, ignore_errors=True)
+def postgres() -> Iterator[str]:
+    with running_postgres() as server:
+        yield f"host={server.folder} user=tocsin dbname=postgres"
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ _COMMANDS = {
     "notification": ("tocsin.cli.notification", "Send job events to a webhook or a command."),
     "queue": ("tocsin.cli.queue", "Limit and pause queues; show their demand for workers."),
     "namespace": ("tocsin.cli.queue", "Limit and pause namespaces; show their usage."),
-    "worker": ("tocsin.cli.worker", "Start the built-in workers; list and drain workers."),
+    "worker": ("tocsin.cli.worker", "Start, list and drain workers."),
     "fence": ("tocsin.cli.fence", "Guard external resources with fencing tokens."),
     "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
     "whoami": ("tocsin.cli.token", "Show your principal and roles."),

@@ -67,11 +67,16 @@ class Child:
         self._process.wait()
 
 
-def _stop_with_parent(pipe: int) -> None:
-    os.read(pipe, 1)
-    os.kill(os.getpid(), signal.SIGTERM)
+def stop_with_parent() -> None:
+    """Sends this process SIGTERM when the parent's end of its stdin closes."""
+
+    def wait(pipe: int) -> None:
+        os.read(pipe, 1)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=wait, args=(os.dup(0),), daemon=True).start()
 
 
 if __name__ == "__main__":
-    threading.Thread(target=_stop_with_parent, args=(os.dup(0),), daemon=True).start()
+    stop_with_parent()
     main()

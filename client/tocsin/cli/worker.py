@@ -29,6 +29,7 @@ from tocsin.cli._worker_options import (
     worker_options,
 )
 from tocsin.cli.worker_http import http_, notify
+from tocsin.cli.worker_run import run as run_python
 from tocsin.errors import ApiError, Unavailable
 from tocsin.types import WorkerInfo
 
@@ -42,10 +43,11 @@ GONE_AFTER = 2  # times in a row that none of them was found
 @click.group()
 @global_options
 def worker() -> None:
-    """Start the built-in shell, HTTP and notify workers; list and drain workers.
+    """Start a Python worker or a built-in one; list and drain workers.
 
     \b
     Examples:
+      tocsin worker run jobs:worker
       tocsin worker shell
       tocsin worker http
       tocsin worker notify
@@ -100,6 +102,7 @@ def shell(settings: Settings, /, **options: Any) -> None:
 
 worker.add_command(http_)
 worker.add_command(notify)
+worker.add_command(run_python)
 
 
 @worker.command("list", short_help="List workers.")

@@ -12,9 +12,11 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
+from tocsin._loading import is_reference
 from tocsin._platform.files import lock
 from tocsin._specs.job_documents import FILE_BYTES_MAX, read_what_is_good
 from tocsin._transport import credentials
@@ -44,12 +46,24 @@ POLL_S = 0.1
 OUTPUT_LINES = 10
 
 
+class _Source(click.Path):
+    """An existing path, or else a reference to a worker, which stays a string."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and is_reference(value) and not os.path.lexists(value):
+            return value
+        return super().convert(value, param, ctx)
+
+
 @click.command()
 @click.argument(
     "source",
-    metavar="[CRONTAB | JOBS.yaml]",
+    metavar="[CRONTAB | JOBS.yaml | MODULE:WORKER]",
     required=False,
-    type=click.Path(exists=True, path_type=Path),
+    type=_Source(exists=True, path_type=Path),
+)
+@click.option(
+    "--reload", is_flag=True, help="Sync and restart MODULE:WORKER when a Python file changes."
 )
 @click.option("--tz", metavar="ZONE", help="Time zone of a crontab.  [default: this machine's]")
 @click.option(
@@ -66,22 +80,28 @@ def dev(
     settings: Settings,
     /,
     *,
-    source: Path | None,
+    source: Path | str | None,
+    reload: bool,
     tz: str | None,
     networks: Sequence[str],
     verbose: bool,
 ) -> None:
     """Run a local node with shell, HTTP and notification workers, and print runs until Ctrl-C.
 
-    Loads a crontab, a job file or a directory of job files first. Jobs, history and a generated
-    credential are kept in ./.tocsin. Other commands in this directory find the node there.
+    Loads a crontab, a job file or a directory of job files first. Given MODULE:WORKER, it syncs the
+    jobs of that Python worker and runs it too. Jobs, history and a generated credential are kept
+    in ./.tocsin. Other commands in this directory find the node there.
 
     \b
     Examples:
       tocsin dev
       tocsin dev mycrontab
       tocsin dev jobs.yaml
+      tocsin dev jobs:worker --reload
     """
+    reference, source = (source, None) if isinstance(source, str) else (None, source)
+    if reload and reference is None:
+        raise click.UsageError("--reload applies only to MODULE:WORKER")
     if settings.target or settings.credentials:
         raise click.UsageError("tocsin dev runs its own node: omit -c, -e and --credentials")
     if tz and (source is None or _holds_jobs(source)):
@@ -109,10 +129,14 @@ def dev(
         workers = {"shell": [], "http": allowed, "notify": [*allowed, "--allow-commands"]}
         for kind, own in workers.items():
             children.append(Child(f"{kind} worker", "worker", kind, *common, *own, verbose=verbose))
+        if reference is not None:
+            children.append(_application(reference, reload=reload))
+            while not reload and not children[-1].ready.wait(POLL_S):
+                _check(children)
         if address := config.node(NODE).web_address:
             click.echo(f"dashboard: {_login_link(address, children)}")
         click.echo(f"ready: data in {FOLDER}, queues {', '.join(queues)}; Ctrl-C stops")
-        if is_new and source is None:
+        if is_new and source is None and reference is None:
             _output.note(
                 "next, in another shell: tocsin job create hello --every 5s --command date"
             )
@@ -163,6 +187,13 @@ def _check(children: Sequence[Child]) -> None:
     for child in children:
         if failure := child.failure():
             raise click.ClickException(failure)
+
+
+def _application(reference: str, *, reload: bool) -> Child:
+    """Syncs and runs a worker against this node, whatever cluster its code names."""
+    options = ["--for-dev", f"--config={CLUSTER_FILE.absolute()}", *(["--reload"] * reload)]
+    options.append(f"--credentials={CREDENTIALS.absolute()}")
+    return Child("Python worker", "worker", "run", reference, *options, verbose=True)
 
 
 def _holds_jobs(source: Path) -> bool:

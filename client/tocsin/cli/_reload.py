@@ -1,0 +1,93 @@
+"""`--reload`: runs this command again in a child process, and restarts it when the source changes.
+
+The parent imports none of the application, so a broken file ends only the child.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from tocsin.cli import _output
+from tocsin.cli._children import stop_with_parent
+
+CHILD_VARIABLE = "_TOCSIN_RELOADED"
+POLL_S = 0.3
+SKIPPED_FOLDERS = frozenset({"__pycache__", "node_modules", "site-packages"})
+
+
+def enter_child() -> bool:
+    """Whether `supervise` started this process. If so, it will stop when its parent dies."""
+    if os.environ.pop(CHILD_VARIABLE, None) is None:
+        return False
+    stop_with_parent()
+    return True
+
+
+def supervise(folder: Path) -> None:
+    """Keeps a child running the current code, until a signal arrives or the child exits with 0."""
+    signals: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _: signals.append(number))
+    files = sources(folder)
+    while not signals:
+        with _start() as child:
+            failed = False
+            while not signals and (current := sources(folder)) == files:
+                if child.poll() == 0:
+                    return
+                if child.returncode is not None and not failed:
+                    failed = True
+                    _output.note("warning: the worker has stopped; waiting for a file to change")
+                time.sleep(POLL_S)
+            if not signals:
+                changed = min(name for name, _ in files.items() ^ current.items())
+                _output.note(f"{os.path.relpath(changed)} changed: restarting the worker")
+                files = current
+            _drain(child, signals)
+
+
+def sources(folder: Path) -> dict[str, tuple[int, int]]:
+    """The time and size of each Python file, outside hidden folders and virtual environments."""
+    found = {}
+    for parent, folders, names in os.walk(folder):
+        folders[:] = [
+            name
+            for name in folders
+            if not name.startswith(".")
+            and name not in SKIPPED_FOLDERS
+            and not os.path.exists(os.path.join(parent, name, "pyvenv.cfg"))
+        ]
+        for name in names:
+            if name.endswith(".py") and not name.startswith("."):
+                path = os.path.join(parent, name)
+                with contextlib.suppress(OSError):  # an editor may be replacing it
+                    status = os.stat(path)
+                    found[path] = (status.st_mtime_ns, status.st_size)
+    return found
+
+
+def _start() -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [sys.executable, *sys.orig_argv[1:]],
+        # Cached bytecode would hide a second edit of the same size within one second.
+        env={**os.environ, CHILD_VARIABLE: "1", "PYTHONDONTWRITEBYTECODE": "1"},
+        stdin=subprocess.PIPE,
+        process_group=0,  # Ctrl-C reaches only the parent, which passes it on once
+    )
+
+
+def _drain(child: subprocess.Popen[bytes], signals: list[int]) -> None:
+    """Waits for the child's attempts. Each signal after the first is passed on to stop them."""
+    child.terminate()
+    passed = 1
+    while child.poll() is None:
+        if len(signals) > passed:
+            passed += 1
+            child.terminate()
+        time.sleep(POLL_S / 10)

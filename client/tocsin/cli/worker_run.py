@@ -1,0 +1,135 @@
+"""`tocsin worker run`: imports an application's worker and runs it."""
+
+from __future__ import annotations
+
+import traceback
+from collections import defaultdict
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from tocsin._loading import LoadError, check_reference, load_worker
+from tocsin.access import AccessPolicy, NamespacePolicy
+from tocsin.cli import _complete
+from tocsin.cli._numbers import Whole
+from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
+from tocsin.cli._worker_options import encodable, secrets_dir_option, start_logging
+
+if TYPE_CHECKING:
+    from tocsin.worker import Worker
+
+
+def _memory_limit(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+    if value is not None:
+        from tocsin.worker._recycling import Lifetime  # noqa: PLC0415 - needs grpc
+
+        try:
+            Lifetime(None, value)
+        except ValueError:
+            raise click.BadParameter("expected a size of at least 1MiB, such as 512MiB") from None
+    return value
+
+
+@click.command(short_help="Run the Python handlers of an application.")
+@click.argument("reference", metavar="MODULE:WORKER")
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    metavar="NAME",
+    callback=encodable,
+    shell_complete=_complete.queues,
+    help="Take runs from this queue.  [repeatable]",
+)
+@click.option("--slots", type=Whole(1, 10_000), help="Maximum concurrent attempts.")
+@click.option(
+    "--id", "worker_id", metavar="ID", callback=encodable, help="Worker name, shown in listings."
+)
+@click.option(
+    "--max-runs", type=Whole(1, 10**9), help="Drain and exit after taking this many attempts."
+)
+@click.option(
+    "--max-memory",
+    metavar="SIZE",
+    callback=_memory_limit,
+    help="Drain and exit when the process uses more memory than this, such as 512MiB.",
+)
+@secrets_dir_option
+@click.option(
+    "--reload",
+    is_flag=True,
+    help="Restart when a Python file under the current directory changes. For development.",
+)
+@click.option("--for-dev", is_flag=True, hidden=True)  # `tocsin dev`: sync first
+@config_option
+@endpoint_option
+@pass_settings
+def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **options: Any) -> None:
+    """Import a Worker from the current directory or the Python path, and run it until Ctrl-C.
+
+    Options replace the values that the code passed to Worker. The command does not change any job:
+    use `tocsin job sync` for that. After the first Ctrl-C or SIGTERM, the worker takes no new runs
+    and waits for running attempts. The second stops them. After --max-runs or --max-memory it exits
+    with code 0, so run it under a process manager that always restarts it.
+
+    \b
+    Examples:
+      tocsin worker run jobs:worker
+      tocsin worker run jobs:worker --reload
+      tocsin worker run shop.jobs:worker --queue mail --slots 4 --max-memory 512MiB
+    """
+    check_reference(reference)
+    if reload:
+        from tocsin.cli import _reload  # noqa: PLC0415 - only for development
+
+        if not _reload.enter_child():
+            _reload.supervise(Path.cwd())
+            return
+    worker = _load(reference)
+    given = options | {"endpoints": settings.target, "credentials": settings.credentials}
+    for name, value in given.items():
+        if value not in (None, ()):
+            setattr(worker, name, value)
+    start_logging()  # after the import, so that the application's own configuration wins
+    _check(worker, reference)
+    if for_dev:
+        _sync_to_dev_node(worker, settings)
+        click.echo(f"{reference} ready: queues {', '.join(worker.queues)}")
+    worker.run()
+
+
+def _load(reference: str) -> Worker:
+    try:
+        return load_worker(reference)
+    except LoadError as error:
+        if error.__cause__ is not None:
+            traceback.print_exception(error.__cause__)
+        raise
+
+
+def _check(worker: Worker, reference: str) -> None:
+    """Reports as user errors what `Worker.run` would raise as programming errors."""
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+
+    if not worker._handlers:
+        raise LoadError(f"{reference} has no handlers: import the modules that declare them")
+    resolve(worker.endpoints, worker.credentials)
+
+
+def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
+    """Grants the queues that the application needs, and syncs its jobs."""
+    wanted = defaultdict(set, default={*worker.queues})
+    for name, declaration in worker._declarations.items():
+        queue = declaration.document.job.queue or "default"
+        wanted[name.partition("/")[0]] |= {queue, "notifications"}
+    with settings.client() as client:
+        granted = {each.name: each for each in client.get_access().namespaces}
+        for name, queues in wanted.items():
+            policy = granted.get(name, NamespacePolicy(name, []))
+            if not queues <= {*policy.queues}:
+                policy = replace(policy, queues=sorted({*queues, *policy.queues}))
+                client.apply_access(AccessPolicy(namespaces=[policy]), merge=True)
+        if worker.app is not None or worker._declarations:
+            click.echo(worker.sync(client))

@@ -1,0 +1,43 @@
+"""Tocsin in a Django project. It needs `tocsin[django]`.
+
+`tocsin.django.worker` is the project's `Worker`, built on first use from `settings.TOCSIN`.
+"""
+
+from __future__ import annotations
+
+import copy
+from typing import TYPE_CHECKING, Any
+
+from django.db import transaction
+
+if TYPE_CHECKING:
+    from tocsin.worker import JobFunction, Worker
+
+    worker: Worker
+
+__all__ = ["trigger_on_commit"]  # not `worker`, which tools would build by listing the names
+
+
+def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> None:
+    """Triggers a job after the default database's transaction commits, or now if there is none.
+
+    After a rollback, nothing is triggered.
+
+    Raises:
+        TypeError, ValueError: The arguments do not match the function. They are checked
+            immediately, so that the error can still roll the transaction back.
+    """
+    if not hasattr(job, "payload"):
+        raise TypeError(f"{job!r} is not a function that was declared with @worker.job")
+    job.payload(*args, **kwargs)
+    args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit
+    transaction.on_commit(lambda: job.trigger(*args, **kwargs))
+
+
+def __getattr__(name: str) -> Worker:
+    if name != "worker":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    # Django imports this package for every command, and most need neither settings nor grpc.
+    from tocsin.django._worker import project_worker  # noqa: PLC0415
+
+    return project_worker()

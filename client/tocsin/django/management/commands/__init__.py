@@ -1,0 +1,1 @@
+"""Management commands: `tocsin_worker` and `tocsin_sync`."""

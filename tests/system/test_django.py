@@ -1,0 +1,225 @@
+"""The Django example on a real PostgreSQL server and a real node, from first deploy to redeploy."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.postgres import running_postgres
+from tocsin import Client, RunState
+from tocsin_node.verify.scratch import Scratch
+
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django_shop"
+WITHIN = 90
+SLOTS = 1  # so the worker holds at most one connection that an attempt can find broken
+
+EXTRA_JOBS = """
+
+@worker.job(max_attempts=1)
+def backend() -> int:
+    from django.db import connection
+
+    with connection.cursor() as cursor:
+        cursor.execute("select pg_backend_pid()")
+        return cursor.fetchone()[0]
+
+
+@worker.job(max_attempts=1)
+async def backend_async() -> int:
+    from asgiref.sync import sync_to_async
+
+    return await sync_to_async(backend)()
+
+
+@worker.job(max_attempts=1, executor="process")
+def count_in_process() -> int:
+    return Order.objects.count()
+
+
+@worker.job(max_attempts=1)
+def leave_open() -> None:
+    from django.db import transaction
+
+    transaction.atomic().__enter__()
+    Order.objects.create(email="never@example.com")
+
+
+@worker.job(max_attempts=1)
+def swallow() -> None:
+    try:
+        backend()
+    except Exception:
+        pass
+"""
+
+PLACE_ORDERS = """
+from django.db import transaction
+from shop.jobs import confirm_order
+from shop.orders import place_order
+from tocsin import Client
+from tocsin.django import trigger_on_commit
+
+with transaction.atomic():
+    place_order("rolled-back@example.com")
+    transaction.set_rollback(True)
+with transaction.atomic():
+    place_order("kept@example.com")
+    try:
+        trigger_on_commit(confirm_order, order=1)
+    except TypeError:
+        print("refused before the commit")
+    print("runs before the commit:", len(list(Client().list_runs("default/confirm_order"))))
+"""
+
+
+class Project:
+    def __init__(self, folder, postgres, config):
+        self.folder = shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns("*.pyc"))
+        self.jobs = folder / "shop" / "jobs.py"
+        self.postgres = postgres
+        self._environment = {
+            **os.environ,
+            "TOCSIN_ENDPOINTS": str(config),
+            "PGHOST": str(postgres.folder),
+            "PGUSER": "tocsin",
+            "PGDATABASE": "postgres",
+            "PYTHONDONTWRITEBYTECODE": "1",
+        }
+
+    def manage(self, *arguments, code=0):
+        done = subprocess.run(
+            [sys.executable, "manage.py", *arguments],
+            cwd=self.folder,
+            env=self._environment,
+            capture_output=True,
+            text=True,
+            timeout=WITHIN,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    @contextlib.contextmanager
+    def worker(self):
+        command = [sys.executable, "manage.py", "tocsin_worker", f"--slots={SLOTS}"]
+        with subprocess.Popen(command, cwd=self.folder, env=self._environment) as process:
+            try:
+                yield
+                process.terminate()
+                assert process.wait(WITHIN) == 0
+            finally:
+                process.kill()
+
+    def restart_database(self):
+        self.postgres.stop()
+        self.postgres.start()
+
+
+@pytest.fixture
+def deployed(tmp_path):
+    scratch = Scratch(tmp_path / "cluster", ("n1",), "")
+    try:
+        scratch.start_node("n1")
+        with running_postgres() as postgres, Client(scratch.config, timeout=WITHIN) as client:
+            list(client.list_jobs())  # there is a leader
+            project = Project(tmp_path / "project", postgres, scratch.config)
+            project.manage("migrate")
+            yield project, client
+    finally:
+        scratch.stop()
+
+
+def finished(client, job):
+    return client.trigger(job).wait(timeout=WITHIN)
+
+
+def result(client, job):
+    return client.trigger(job).wait(timeout=WITHIN, check=True).result_json
+
+
+def names(client):
+    return {job.name.removeprefix("default/") for job in client.list_jobs()}
+
+
+def until(condition):
+    deadline = time.monotonic() + WITHIN
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def test_the_worker_survives_database_restarts(deployed):
+    project, client = deployed
+    project.jobs.write_text(project.jobs.read_text() + EXTRA_JOBS)
+    project.manage("tocsin_sync")
+    for job in ("count_orders", "count_unconfirmed"):  # no attempts while the database is down
+        client.delete_job(job, cancel_active_runs=True)
+    with project.worker():
+        for job in ("backend", "backend_async"):
+            result(client, job)
+            project.restart_database()
+            states = [finished(client, job).state for _ in range(18)]
+            print(job, "failed", states.count(RunState.FAILED), "of 18 runs")
+            assert states[SLOTS:] == [RunState.SUCCEEDED] * (18 - SLOTS)
+
+        # An attempt that hides the error succeeds, so only the hooks can replace its connection.
+        result(client, "backend")
+        project.restart_database()
+        result(client, "swallow")
+        result(client, "backend")
+
+        result(client, "leave_open")
+        result(client, "backend")
+        assert result(client, "count_in_process") == 0
+
+
+def test_the_example_runs_and_is_redeployed(deployed):
+    project, client = deployed
+    client.apply_job("foreign", handler="other")
+    project.manage("makemigrations", "--check", "--dry-run")
+    project.manage("tocsin_sync", "--dry-run")
+    assert names(client) == {"foreign"}
+    project.manage("tocsin_sync")
+    first = {"foreign", "count_orders", "count_unconfirmed", "confirm_order"}
+    assert names(client) == first
+    with project.worker():
+        printed = project.manage("shell", "--command", PLACE_ORDERS)
+        assert "refused before the commit\nruns before the commit: 0\n" in printed
+        (run,) = client.list_runs("default/confirm_order")
+        assert client.wait_run(run.name, WITHIN).result_json == "confirmed to kept@example.com"
+        assert (result(client, "count_orders"), result(client, "count_unconfirmed")) == (1, 0)
+
+    old = project.jobs.read_text()
+    project.jobs.write_text("import no_such_library\n" + old)
+    assert "shop/jobs.py, line 1" in project.manage("tocsin_sync", code=2)
+    assert names(client) == first
+
+    # One job is renamed, one removed and one added, while runs of the old ones are waiting.
+    waiting = [client.trigger("count_orders"), client.trigger("count_unconfirmed")]
+    start, end = old.index("@worker.job(cron="), old.index("@worker.job\ndef confirm")
+    added = '@worker.job(every="1s")\ndef heartbeat() -> None: ...\n\n\n'
+    new = (old[:start] + added + old[end:]).replace("def count_orders", "def total_orders")
+    project.jobs.write_text(new)
+    report = project.manage("tocsin_sync")
+    for run in waiting:
+        assert run.job in report
+        assert client.get_job(run.job).paused
+
+    project.jobs.write_text(old)  # a replica of the old release, which must not undo the sync
+    with project.worker():
+        for run in waiting:
+            run.wait(timeout=WITHIN, check=True)
+        until(lambda: not any(client.get_job(run.job).active_run_count for run in waiting))
+    project.jobs.write_text(new)
+    with project.worker():
+        project.manage("tocsin_sync")
+        assert names(client) == {"foreign", "total_orders", "heartbeat", "confirm_order"}
+        assert result(client, "total_orders") == 1
+        until(lambda: client.get_job("heartbeat").last_run_state == RunState.SUCCEEDED)
+        for run in list(client.list_runs()):
+            assert client.wait_run(run.name, WITHIN).state == RunState.SUCCEEDED
