@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
 import shutil
@@ -10,13 +11,17 @@ import sqlite3
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.docs.pages import blocks
 from tocsin import Client, Run, RunState
+from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -164,6 +169,53 @@ def test_export(programs: Programs) -> None:
     programs.finish(program)
 
 
+@pytest.mark.parametrize("own_process", [True, False])
+def test_fastapi_app(programs, own_process):
+    source = (EXAMPLES / "fastapi_app.py").read_text()
+    *quoted, lifespan = [b.text for b in blocks("docs/guide/fastapi.md") if b.language == "python"]
+    assert [text for text in quoted if text not in source] == []
+    if not own_process:
+        source = source.replace("app = FastAPI(", f"{lifespan}app = FastAPI(")
+    (programs.folder / "fastapi_app.py").write_text(source)
+    sync = ["tocsin", "job", "sync", "fastapi_app:worker"]
+    subprocess.run(
+        sync, cwd=programs.folder, env=programs.environment(), check=True, timeout=PATIENCE_S
+    )
+    (port,) = free_ports(1)
+    server = programs.start("uvicorn", "fastapi_app:app", "--port", port)
+    programs.until(lambda: "Uvicorn running" in programs.output())
+    if own_process:
+        worker = programs.start("tocsin", "worker", "run", "fastapi_app:worker")
+    path = f"/reports/{uuid.uuid4()}"
+
+    def call(method, body=None):
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as web:
+            web.request(
+                method, path, body and json.dumps(body), {"Content-Type": "application/json"}
+            )
+            response = web.getresponse()
+            return response.status, json.load(response)
+
+    def answer(method, body=None):
+        """Repeats the request after a 503, as the guide says."""
+        return programs.until(lambda: (found := call(method, body))[0] != 503 and found)
+
+    assert answer("GET")[0] == 404
+    report = {"day": "2027-01-04", "amounts": ["1.10", "2.20"]}
+    status, started = answer("PUT", report)
+    assert status == 202
+    programs.client.wait_run(started["run"], PATIENCE_S)
+    assert answer("PUT", report) == (202, started)
+    assert answer("PUT", report | {"amounts": []})[0] == 422
+    result = {"day": "2027-01-04", "total": "3.30"}
+    assert answer("GET") == (200, {"state": "SUCCEEDED", "result": result})
+    if own_process:
+        programs.finish(worker)
+    server.terminate()
+    server.wait(PATIENCE_S)
+    assert "Application shutdown complete" in programs.output()
+
+
 def test_test_billing() -> None:
     done = subprocess.run(
         [
@@ -189,5 +241,5 @@ def test_every_example_is_in_the_list_and_tried_here() -> None:
     listed = (EXAMPLES / "README.md").read_text()
     tried = Path(__file__).read_text()
     names = sorted(path.name for path in EXAMPLES.iterdir() if path.suffix in (".py", ".sh"))
-    assert len(names) == 6, json.dumps(names)
+    assert len(names) == 7, json.dumps(names)
     assert [name for name in names if f"`{name}`" not in listed or name not in tried] == []
