@@ -192,5 +192,5 @@ clean: ## remove what make made: environments, caches, build output
 .tools/%/.installed:
 	rm -rf $(@D)
 	$(PYTHON) -m venv $(@D)
-	$(@D)/bin/python $(PIP_INSTALL) -r $<
+	$(@D)/bin/python $(PIP_INSTALL) $(addprefix -r ,$^)
 	@touch $@

@@ -26,7 +26,7 @@ def test_the_oldest_lock_pins_every_client_dependency_at_its_lower_bound():
 def test_the_oldest_node_lock_pins_the_node_extra_at_its_lower_bounds():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     text = "".join((ROOT / f"proto/{name}.lock").read_text() for name in ("oldest", "oldest-node"))
-    locked = versions((line for line in text.splitlines() if line[0] not in "#-"), "==")
+    locked = versions((line for line in text.splitlines() if not line.startswith("#")), "==")
     bounds = versions(
         (line.replace("==", ">=") for line in project["optional-dependencies"]["node"]), ">="
     )
