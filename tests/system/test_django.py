@@ -8,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from tests.support.postgres import running_postgres
@@ -16,7 +17,7 @@ from tocsin_node.verify.scratch import Scratch
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django_shop"
 WITHIN = 90
-SLOTS = 1  # so the worker holds at most one connection that an attempt can find broken
+RUNS = 18
 
 EXTRA_JOBS = """
 
@@ -50,11 +51,11 @@ def leave_open() -> None:
 
 
 @worker.job(max_attempts=1)
-def swallow() -> None:
+def swallow() -> int | None:
     try:
-        backend()
+        return backend()
     except Exception:
-        pass
+        return None
 """
 
 PLACE_ORDERS = """
@@ -106,7 +107,7 @@ class Project:
 
     @contextlib.contextmanager
     def worker(self):
-        command = [sys.executable, "manage.py", "tocsin_worker", f"--slots={SLOTS}"]
+        command = [sys.executable, "manage.py", "tocsin_worker", "--slots=1"]
         with subprocess.Popen(command, cwd=self.folder, env=self._environment) as process:
             try:
                 yield
@@ -116,8 +117,13 @@ class Project:
                 process.kill()
 
     def restart_database(self):
+        """Returns how many connections it broke. Each of the worker's threads can have one."""
+        query = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'"
+        with psycopg.connect(f"host={self.postgres.folder} user=tocsin dbname=postgres") as db:
+            (others,) = db.execute(query).fetchone()
         self.postgres.stop()
         self.postgres.start()
+        return others
 
 
 @pytest.fixture
@@ -134,8 +140,9 @@ def deployed(tmp_path):
         scratch.stop()
 
 
-def finished(client, job):
-    return client.trigger(job).wait(timeout=WITHIN)
+def fails(client, job):
+    run = client.trigger(job).wait(timeout=WITHIN)
+    return run.state != RunState.SUCCEEDED or run.result_json is None
 
 
 def result(client, job):
@@ -160,22 +167,21 @@ def test_the_worker_survives_database_restarts(deployed):
     for job in ("count_orders", "count_unconfirmed"):  # no attempts while the database is down
         client.delete_job(job, cancel_active_runs=True)
     with project.worker():
-        for job in ("backend", "backend_async"):
-            result(client, job)
-            project.restart_database()
-            states = [finished(client, job).state for _ in range(18)]
-            print(job, "failed", states.count(RunState.FAILED), "of 18 runs")
-            assert states[SLOTS:] == [RunState.SUCCEEDED] * (18 - SLOTS)
-
-        # An attempt that hides the error succeeds, so only the hooks can replace its connection.
-        result(client, "backend")
-        project.restart_database()
-        result(client, "swallow")
-        result(client, "backend")
-
         result(client, "leave_open")
-        result(client, "backend")
+        assert not fails(client, "swallow")
         assert result(client, "count_in_process") == 0
+
+        # `swallow` hides the error and keeps its thread, so only the hooks replace its connection.
+        # The counts are totals, because an idle thread can keep a connection across two restarts.
+        broken = failed = 0
+        for job in ("backend", "backend_async", "swallow"):
+            while fails(client, job):  # until a connection is open
+                failed += 1
+                assert failed <= broken
+            broken += project.restart_database()
+            failed += sum(fails(client, job) for _ in range(RUNS))
+            print(f"after {job}: {failed} failed runs, {broken} broken connections")
+            assert failed <= broken < RUNS
 
 
 def test_the_example_runs_and_is_redeployed(deployed):

@@ -15,7 +15,7 @@ from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli import _complete
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
-from tocsin.cli._worker_options import encodable, secrets_dir_option, start_logging
+from tocsin.cli._worker_options import encodable, secrets_dir_option
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -80,6 +80,8 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
       tocsin worker run jobs:worker --reload
       tocsin worker run shop.jobs:worker --queue mail --slots 4 --max-memory 512MiB
     """
+    from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
+
     check_reference(reference)
     if reload:
         from tocsin.cli import _reload  # noqa: PLC0415 - only for development
@@ -92,11 +94,11 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
     for name, value in given.items():
         if value not in (None, ()):
             setattr(worker, name, value)
-    start_logging()  # after the import, so that the application's own configuration wins
     _check(worker, reference)
     if for_dev:
         _sync_to_dev_node(worker, settings)
         click.echo(f"{reference} ready: queues {', '.join(worker.queues)}")
+    spans.export_if_configured()
     worker.run()
 
 
