@@ -275,3 +275,18 @@ async def test_a_declared_job_can_run_in_a_process(tmp_path, monkeypatch):
     assert run.state == RunState.SUCCEEDED
     assert run.result_json[0] != os.getpid()
     assert run.result_json[1] == "2027-01-09"
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ({"retry": 3}, "max_attempts"),
+        ({"max_retries": 3}, "max_attempts, which counts the first attempt"),
+        ({"bind": True}, "ctx"),
+        ({"time_limit": 30}, "attempt_timeout"),
+    ],
+)
+def test_options_from_other_task_queues_name_their_replacement(options, advice):
+    with pytest.raises(ValueError, match=advice) as raised:
+        Worker(app="shop").job("send", handler="send", **options)(lambda: None)
+    assert "unknown key" not in str(raised.value)

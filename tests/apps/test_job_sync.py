@@ -8,7 +8,7 @@ from datetime import date
 import pytest
 from click.testing import CliRunner
 
-from tocsin import Cron, Job, RunState, SyncError, Worker
+from tocsin import Cron, Job, NotFound, RunState, SyncError, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster
@@ -91,7 +91,7 @@ def test_other_jobs_are_never_taken_over_or_pruned(client):
         app(manual={}, theirs={}).sync(client)
     assert "was not created by a sync" in raised.value.refusals[0]
     assert "belongs to the application shop2" in raised.value.refusals[1]
-    assert app().sync(client).deleted == ()
+    assert app().sync(client, allow_empty=True).deleted == ()
     assert list(client.list_jobs()) == before
     assert tocsin(client, "job update manual --label tocsin.app=shop").exit_code == 0
     assert app(manual={}).sync(client).updated == ("default/manual",)
@@ -123,7 +123,7 @@ def test_a_job_that_is_handed_over_during_the_sync_is_not_deleted(client, monkey
     app(old={}).sync(client)
     after_the_plan(monkeypatch, client, "delete_job", lambda: client.update_job("old", labels={}))
     with pytest.raises(SyncError, match="default/old was not removed"):
-        app().sync(client)
+        app().sync(client, allow_empty=True)
     assert not client.get_job("old").paused
 
 
@@ -132,13 +132,13 @@ async def test_a_removed_job_finishes_its_runs_and_is_deleted_later(cluster, cli
     old.sync(client)
     after_the_plan(monkeypatch, client, "delete_job", lambda: client.trigger("old"))
     for _ in range(2):
-        report = app().sync(client)
+        report = app().sync(client, allow_empty=True)
         assert (report.paused, report.deleted) == ({"default/old": 1}, ())
     assert "! default/old" in str(report)
     await cluster.serve(old)
     await cluster.advance("3h")
     assert [run.state for run in await cluster.runs("old")] == [RunState.SUCCEEDED]
-    assert (await app().sync_async(cluster.client)).deleted == ("default/old",)
+    assert (await app().sync_async(cluster.client, allow_empty=True)).deleted == ("default/old",)
     assert names(client) == []
 
 
@@ -148,7 +148,7 @@ def test_only_the_pauses_of_a_sync_are_undone(client):
     client.pause_job("before", "incident")
     for name in names(client):
         client.trigger(name)
-    assert len(app().sync(client).paused) == 3
+    assert len(app().sync(client, allow_empty=True).paused) == 3
     client.pause_job("later", "keep it off")
     again = app(auto=HOURLY, before={"every": "5m"}, later=HOURLY)
     assert again.sync(client).resumed == ("default/auto",)
@@ -175,11 +175,11 @@ def test_a_job_that_another_runs_after_is_not_removed(client):
         app(down={"after": "up"}).sync(client)
     client.create_job(Job(name="manual", handler="h", after=["up"]))
     with pytest.raises(SyncError, match="default/manual runs after it"):
-        app().sync(client)
+        app().sync(client, allow_empty=True)
     with pytest.raises(SyncError, match="dependency cycle"):
         app(down={"after": "up"}, up={"after": "down"}).sync(client)
     client.delete_job("manual")
-    assert len(app().sync(client).deleted) == 2
+    assert len(app().sync(client, allow_empty=True).deleted) == 2
 
 
 def test_a_sync_needs_an_application_name(client):
@@ -298,6 +298,35 @@ async def test_a_declared_job_can_be_triggered_for_later(cluster, client):
     worker.sync()
     run = later.trigger()
     await cluster.advance("59m")
-    assert app().sync(client).paused == {"default/work": 1}
+    assert app().sync(client, allow_empty=True).paused == {"default/work": 1}
     await cluster.advance("2m")
     assert client.get_run(run.name).result_json == "done"
+
+
+def test_a_worker_without_jobs_removes_nothing_unless_allowed(deploy, client):
+    assert deploy("import shop_more\n", ONE + TWO).exit_code == 0
+    refused = deploy("", ONE + TWO)  # The worker's module does not import the jobs.
+    assert refused.exit_code == 1
+    assert "declares no jobs" in refused.stderr
+    with pytest.raises(SyncError, match="declares no jobs"):
+        app().sync(client)
+    assert names(client) == ["one", "two"]
+    assert deploy("", options="--allow-empty").exit_code == 0
+    assert names(client) == []
+
+
+def test_a_sync_warns_about_a_queue_that_the_worker_does_not_serve(client):
+    (warning,) = app(plain={}, send={"queue": "mail"}).sync(client).warnings
+    assert "default/send" in warning
+    assert "--queue mail" in warning
+    worker = Worker(app="shop", queues=["default", "mail"])
+    worker.job(queue="mail")(work)
+    assert worker.sync(client).warnings == ()
+
+
+async def test_a_trigger_before_the_first_sync_says_what_is_missing(cluster):
+    function = app().job(work)
+    with pytest.raises(NotFound, match="tocsin job sync"):
+        await function.using(cluster.client).trigger_async()
+    with cluster.sync_client() as client, pytest.raises(NotFound, match="tocsin job sync"):
+        function.using(client).trigger()

@@ -30,6 +30,19 @@ _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
     "content_type",
 }
 
+# Celery's options, for which the most similar key is often the wrong one.
+_REPLACEMENTS = {
+    "autoretry_for": "exceptions are retried by default; see max_attempts",
+    "bind": "give the function a parameter named ctx",
+    "default_retry_delay": "use retry_initial",
+    "expires": "use start_deadline",
+    "max_retries": "use max_attempts, which counts the first attempt",
+    "retry_backoff": "use retry_initial and retry_factor",
+    "retry_backoff_max": "use retry_max",
+    "soft_time_limit": "use attempt_timeout",
+    "time_limit": "use attempt_timeout",
+}
+
 
 @dataclass(frozen=True)
 class Declaration:
@@ -54,6 +67,9 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
         for key in options
         if matching_key(key, _OTHER_WORK) and keys.pop(key) is not None
     ]
+    for key in sorted(keys.keys() & _REPLACEMENTS.keys()):
+        del keys[key]
+        faults.append(Fault(key, f"not an option; {_REPLACEMENTS[key]}"))
     objects = _take_schedules(keys)
     if keys.pop("schedule", None) is not None:
         faults.append(

@@ -36,7 +36,13 @@ _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAll
 
 
 def sync(
-    client: Client, app: str, declarations: Sequence[Declaration], *, prune: bool, dry_run: bool
+    client: Client,
+    app: str,
+    declarations: Sequence[Declaration],
+    *,
+    prune: bool,
+    dry_run: bool,
+    allow_empty: bool,
 ) -> SyncReport:
     """See `Worker.sync`."""
     documents = [_owned(each.document, app) for each in declarations]
@@ -46,6 +52,11 @@ def sync(
     owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
+    if obsolete and not declared and not allow_empty:
+        errors.append(
+            f"the worker declares no jobs, so every job of {app} would be removed; import the "
+            "modules that declare them, or pass --allow-empty (in Python, allow_empty=True)"
+        )
     answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
     valid = [
         (document, answer)

@@ -134,4 +134,4 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
                 policy = replace(policy, queues=sorted({*queues, *policy.queues}))
                 client.apply_access(AccessPolicy(namespaces=[policy]), merge=True)
         if worker.app is not None or worker._declarations:
-            click.echo(worker.sync(client))
+            click.echo(worker.sync(client, allow_empty=True))

@@ -11,8 +11,8 @@ import contextlib
 import re
 import sys
 import threading
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
@@ -23,6 +23,7 @@ from tocsin.client._portal import BorrowedPortal
 from tocsin.errors import SyncError
 from tocsin.sync_report import SyncReport
 from tocsin.worker import _declared
+from tocsin.worker._attempt import Retry
 from tocsin.worker._declared import JobFunction
 
 if TYPE_CHECKING:
@@ -112,7 +113,12 @@ class Application:
         return add if function is None else add(function)
 
     def sync(
-        self, client: Client | None = None, *, prune: bool = True, dry_run: bool = False
+        self,
+        client: Client | None = None,
+        *,
+        prune: bool = True,
+        dry_run: bool = False,
+        allow_empty: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
@@ -124,9 +130,11 @@ class Application:
             client: Default: a client with the worker's endpoints and credentials.
             prune: Remove the application's jobs that are no longer declared.
             dry_run: Validate and report, but change nothing.
+            allow_empty: Let a worker that declares no jobs remove all of the application's jobs.
 
         Raises:
-            SyncError: The worker has no `app`, an import failed, or a job was refused.
+            SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
+                declares none of its jobs and `allow_empty` is not set.
             ApiError: A call failed. Repeat the sync.
 
         Example:
@@ -148,7 +156,15 @@ class Application:
         declarations = list(self._declarations.values())
         with contextlib.ExitStack() as stack:
             client = client or self._own_client or stack.enter_context(self._new_client())
-            return job_sync.sync(client, self.app, declarations, prune=prune, dry_run=dry_run)
+            report = job_sync.sync(
+                client,
+                self.app,
+                declarations,
+                prune=prune,
+                dry_run=dry_run,
+                allow_empty=allow_empty,
+            )
+        return replace(report, warnings=(*report.warnings, *self._queue_warnings()))
 
     async def sync_async(
         self,
@@ -156,13 +172,25 @@ class Application:
         *,
         prune: bool = True,
         dry_run: bool = False,
+        allow_empty: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
         if isinstance(client, AsyncClient):
             blocking = Client(client._pool)
             blocking._async, blocking._portal = client, BorrowedPortal(asyncio.get_running_loop())
             client = blocking
-        return await asyncio.to_thread(self.sync, client, prune=prune, dry_run=dry_run)
+        return await asyncio.to_thread(
+            self.sync, client, prune=prune, dry_run=dry_run, allow_empty=allow_empty
+        )
+
+    def _queue_warnings(self) -> Iterator[str]:
+        for name, declaration in self._declarations.items():
+            queue = declaration.document.job.queue or DEFAULT_QUEUE
+            if queue not in (self.queues or (DEFAULT_QUEUE,)):
+                yield (
+                    f"{name} uses queue {queue}, which the worker does not serve; add it to "
+                    f"Worker(queues=[...]), or start a worker with --queue {queue}"
+                )
 
     def _declare(
         self, function: Callable[..., Any], options: dict[str, Any]
@@ -172,6 +200,11 @@ class Application:
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
         own = {key: options.pop(key) for key in _HANDLER_OPTIONS if key in options}
+        if not isinstance(own.get("retry"), Retry | None):
+            raise ValueError(
+                f"{function.__name__}: retry: expected a Retry; to set the number of attempts, "
+                "use max_attempts"
+            )
         for key in ("timeout", "grace"):
             if own.get(key) is not None:
                 own[key] = job_code.duration(key, own[key])

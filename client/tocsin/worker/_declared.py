@@ -7,7 +7,7 @@ import contextlib
 import functools
 import inspect
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
@@ -16,7 +16,7 @@ from tocsin import _values
 from tocsin._parameters import Parameters
 from tocsin.client import AsyncClient, Client
 from tocsin.client._triggered import TriggeredRun
-from tocsin.errors import AttemptFailed
+from tocsin.errors import AttemptFailed, NotFound
 from tocsin.types import Run
 from tocsin.worker._attempt import ARGUMENTS_INVALID
 
@@ -116,11 +116,13 @@ class Triggering:
         if isinstance(self.client, AsyncClient):
             raise TypeError("an AsyncClient needs trigger_async")
         request = self._request(args, kwargs)
-        return (self.client or self.default_client()).trigger(self.name, **request)
+        with _suggesting_sync():
+            return (self.client or self.default_client()).trigger(self.name, **request)
 
     async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
         if isinstance(self.client, AsyncClient):
-            return await self.client.trigger(self.name, **self._request(args, kwargs))
+            with _suggesting_sync():
+                return await self.client.trigger(self.name, **self._request(args, kwargs))
         return await asyncio.to_thread(self.trigger, *args, **kwargs)
 
     def using(
@@ -136,6 +138,15 @@ class Triggering:
         payload = self.payload(*args, **kwargs)
         # Replacing the payload needs a higher role, so it is sent only if it adds something.
         return {**self.options, "payload": payload if args or kwargs else None}
+
+
+@contextlib.contextmanager
+def _suggesting_sync() -> Iterator[None]:
+    try:
+        yield
+    except NotFound as error:
+        error.hint = "store the declared jobs first: tocsin job sync MODULE:WORKER"
+        raise
 
 
 def is_declared(function: object) -> bool:

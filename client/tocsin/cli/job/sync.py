@@ -25,9 +25,12 @@ if TYPE_CHECKING:
 @click.argument("reference", metavar="MODULE:WORKER")
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
+@click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
 @global_options
 @pass_settings
-def sync(settings: Settings, /, *, reference: str, dry_run: bool, no_prune: bool) -> None:
+def sync(
+    settings: Settings, /, *, reference: str, dry_run: bool, no_prune: bool, allow_empty: bool
+) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
     All jobs are validated first: if one is refused or the import fails, nothing is changed. Jobs
@@ -45,7 +48,9 @@ def sync(settings: Settings, /, *, reference: str, dry_run: bool, no_prune: bool
         worker = load_worker(reference)
     with _client(settings, worker) as client:
         try:
-            report = worker.sync(client, prune=not no_prune, dry_run=dry_run)
+            report = worker.sync(
+                client, prune=not no_prune, dry_run=dry_run, allow_empty=allow_empty
+            )
         except SyncError as error:
             for refusal in error.refusals:
                 _output.note(f"error: {refusal}")
