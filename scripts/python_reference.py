@@ -84,12 +84,18 @@ def exports(module_name: str) -> dict[str, Any]:
 
 
 def members(cls: type) -> dict[str, Any]:
-    """The public methods and properties that a class defines, in source order."""
+    """The public methods and properties of a class and its private bases, in source order."""
     if cls is tocsin.AsyncClient:  # described once, under Client
         return {}
+    private = [
+        base
+        for base in cls.__bases__
+        if re.match(r"tocsin\.(.+\.)?_", base.__module__) and base.__name__ not in tocsin.__all__
+    ]
     return {
         name: getattr(cls, name)
-        for name, value in vars(cls).items()
+        for owner in (cls, *private)
+        for name, value in vars(owner).items()
         if not name.startswith("_")
         and (inspect.isfunction(value) or isinstance(value, property | classmethod | staticmethod))
     }

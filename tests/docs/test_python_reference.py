@@ -99,3 +99,9 @@ async def test_example(name, tmp_path, monkeypatch):
             result = await asyncio.to_thread(doctest.DocTestRunner().run, test, out=report.append)
     assert result.attempted
     assert not result.failed, "".join(report)
+
+
+def test_methods_from_a_private_base_class_are_listed():
+    text = (ROOT / "docs/reference/python.md").read_text()
+    for method in ("job", "sync", "sync_async"):
+        assert f"#### Worker.{method}\n" in text
