@@ -361,6 +361,8 @@ def test_job_names(text: str, full: str | None) -> None:
     [
         ("report/20261129T070000Z", "default/report/20261129T070000Z"),
         ("a/b/manual-X_1", "a/b/manual-X_1"),
+        ("a/b/20261129T070000Z~X_-1", "a/b/20261129T070000Z~X_-1"),
+        ("a/b/20261129T070000Z~", None),
         ("report", None),
         ("a/b/c/d", None),
         ("report/2026", None),

@@ -100,6 +100,7 @@ async def test_before_its_creation_a_job_runs_on_purpose_only() -> None:
         await c.advance(timedelta(seconds=30))
         assert len(seen) == 6
         assert seen[0] == "default/report/20261128T070000Z~first-day"
+        assert (await c.client.get_run(seen[-1])).name == seen[-1]
         await c.client.backfill("report", day, until, again=True, request_id="first-day")
         await c.advance(timedelta(seconds=30))
         assert len(seen) == 6

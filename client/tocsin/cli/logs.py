@@ -23,7 +23,7 @@ from tocsin.errors import InvalidArgument, NotAllowed, NotFound
 if TYPE_CHECKING:
     from tocsin import Client, LogChunk
 
-_JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z$).+")
+_JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z(~.+)?$).+")
 _BETWEEN_BREAKS = re.compile(r"[^\n\t]+")
 
 

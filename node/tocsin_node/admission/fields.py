@@ -32,8 +32,8 @@ TIMESTAMP_S_MAX = 253_402_300_799  # year 9999
 NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 FULL_NAME = re.compile(f"{NAME_PART.pattern}/{NAME_PART.pattern}")
 RUN_PART = re.compile(
-    r"[0-9]{8}T[0-9]{6}Z|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}"
-    r"|event-[0-9]{1,19}-[0-9]{1,9}"
+    r"[0-9]{8}T[0-9]{6}Z(?:~[A-Za-z0-9_-]{1,64})?"  # a repeated backfill adds its request ID
+    r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9}"
 )
 REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 HANDLER = re.compile(r"[A-Za-z0-9._:-]{1,128}")
