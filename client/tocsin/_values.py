@@ -98,7 +98,15 @@ def _encode_other(value: Any) -> Any:
     for kind in (int, float):
         if isinstance(value, kind):
             return kind(value)
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if _is_instance(value, "django.utils.functional", "Promise"):  # such as `gettext_lazy`
+        return str(value)
+    hint = "; pass its primary key" if _is_instance(value, "django.db.models", "Model") else ""
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable{hint}")
+
+
+def _is_instance(value: object, module: str, name: str) -> bool:
+    """`isinstance` for a class of an optional library, without importing the library."""
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
 def _decode_other(kind: Any, value: Any) -> Any:

@@ -207,7 +207,7 @@ def test_the_example_runs_and_is_redeployed(deployed):
 
     # One job is renamed, one removed and one added, while runs of the old ones are waiting.
     waiting = [client.trigger("count_orders"), client.trigger("count_unconfirmed")]
-    start, end = old.index("@worker.job(cron="), old.index("@worker.job\ndef confirm")
+    start, end = old.index("@worker.job(cron="), old.index("@worker.job(overlap=")
     added = '@worker.job(every="1s")\ndef heartbeat() -> None: ...\n\n\n'
     new = (old[:start] + added + old[end:]).replace("def count_orders", "def total_orders")
     project.jobs.write_text(new)

@@ -3,12 +3,56 @@
 from __future__ import annotations
 
 import functools
+import sys
+from typing import TYPE_CHECKING
 
+import django
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import autodiscover_modules
 
+from tocsin._loading import import_failure
 from tocsin.django import _connections
+from tocsin.errors import SyncError
 from tocsin.worker import Worker
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+    from tocsin.sync_report import SyncReport
+
+
+class _ProjectWorker(Worker):
+    def sync(
+        self, client: Client | None = None, *, prune: bool = True, dry_run: bool = False
+    ) -> SyncReport:
+        # A sync would delete the jobs of each app that has not been imported.
+        try:
+            import_jobs()
+        except Exception as error:
+            raise SyncError([str(import_failure("the project's jobs", error))]) from error
+        return super().sync(client, prune=prune, dry_run=dry_run)
+
+    def _new_client(self) -> Client:
+        if _is_test():
+            raise ImproperlyConfigured(
+                "a Django test may not use the project's cluster, whose workers use the real "
+                "database; mock the job's trigger, or serve the worker in a tocsin.testing.Cluster"
+            )
+        return super()._new_client()
+
+
+def import_jobs() -> None:
+    """Sets up Django, and imports the `jobs` module of each installed app."""
+    if not apps.ready:
+        django.setup()
+    autodiscover_modules("jobs")
+
+
+def _is_test() -> bool:
+    """Whether `setup_test_environment` is in effect. Django has no public way to ask."""
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
 
 
 @functools.cache
@@ -19,7 +63,7 @@ def project_worker() -> Worker:
             'settings.TOCSIN must be a dict that names the application: TOCSIN = {"app": "shop"}'
         )
     try:
-        worker = Worker(**options)
+        worker = _ProjectWorker(**options)
     except (TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"settings.TOCSIN is invalid: {error}") from None
     worker.before_attempt(_connections.before_attempt)

@@ -4,13 +4,7 @@ Importing this module sets up Django and imports the `jobs` module of each insta
 them fails, so does this import, and no command sees an incomplete set of jobs.
 """
 
-import django
-from django.apps import apps
-from django.utils.module_loading import autodiscover_modules
+from tocsin.django._worker import import_jobs, project_worker
 
-from tocsin.django._worker import project_worker
-
-if not apps.ready:
-    django.setup()
-autodiscover_modules("jobs")
+import_jobs()
 worker = project_worker()

@@ -1,0 +1,107 @@
+"""Ordinary mistakes in a Django project. Django's state is global, so each test has a process."""
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+SETTINGS = """
+INSTALLED_APPS = ["tocsin.django", "shop", "mail"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+TOCSIN = {"app": "shop", "endpoints": "127.0.0.1:%d"}
+"""
+JOBS = """
+from tocsin.django import worker
+
+@worker.job
+def %s(text: str): ...
+"""
+START = """
+import asyncio, os, django, pytest, tocsin
+from tocsin.testing import Cluster
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+"""
+
+
+@pytest.fixture
+def run(tmp_path, unused_tcp_port):
+    (tmp_path / "settings.py").write_text(SETTINGS % unused_tcp_port)
+    for app, job in (("shop", "confirm"), ("mail", "send")):
+        (tmp_path / app).mkdir()
+        (tmp_path / app / "__init__.py").touch()
+        (tmp_path / app / "jobs.py").write_text(JOBS % job)
+
+    def run(program):
+        command = [sys.executable, "-c", START + textwrap.dedent(program)]
+        done = subprocess.run(
+            command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    return run
+
+
+def test_a_sync_has_the_jobs_of_every_app_however_the_worker_was_imported(run):
+    printed = run("""
+        from shop.jobs import worker
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                print(sorted((await worker.sync_async(cluster.client)).created))
+
+        asyncio.run(main())
+    """)
+    assert printed == "['default/confirm', 'default/send']\n"
+
+
+def test_a_sync_is_refused_if_another_apps_jobs_do_not_import(run, tmp_path):
+    (tmp_path / "mail" / "jobs.py").write_text("import no_such_library\n")
+    run("""
+        from shop.jobs import worker
+
+        with pytest.raises(tocsin.SyncError, match="no_such_library.*mail/jobs.py, line 1"):
+            worker.sync()
+    """)
+
+
+def test_djangos_tests_trigger_only_in_the_test_cluster(run):
+    printed = run("""
+        from django.core.exceptions import ImproperlyConfigured
+        from django.test.utils import setup_test_environment
+
+        django.setup()
+        setup_test_environment()
+        from shop.jobs import confirm, worker
+
+        with pytest.raises(ImproperlyConfigured, match="a Django test"):
+            confirm.trigger("a")
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                await cluster.serve(worker)
+                await worker.sync_async()
+                print((await confirm.trigger_async("a")).job)
+
+        asyncio.run(main())
+    """)
+    assert printed == "default/confirm\n"
+
+
+def test_lazy_text_is_sent_as_text_and_a_model_is_refused_with_advice(run):
+    printed = run("""
+        django.setup()
+        from django.db import models
+        from django.utils.translation import gettext_lazy
+        from shop.jobs import confirm
+
+        class Order(models.Model):
+            class Meta:
+                app_label = "shop"
+
+        print(confirm.payload(gettext_lazy("Thanks")).decode())
+        with pytest.raises(TypeError, match="Order is not JSON serializable; pass its primary key"):
+            confirm.payload(Order())
+    """)
+    assert printed == '{"text": "Thanks"}\n'
