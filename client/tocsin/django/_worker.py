@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import django
 from django.apps import apps
@@ -23,15 +23,13 @@ if TYPE_CHECKING:
 
 
 class _ProjectWorker(Worker):
-    def sync(
-        self, client: Client | None = None, *, prune: bool = True, dry_run: bool = False
-    ) -> SyncReport:
+    def sync(self, client: Client | None = None, **options: Any) -> SyncReport:
         # A sync would delete the jobs of each app that has not been imported.
         try:
             import_jobs()
         except Exception as error:
             raise SyncError([str(import_failure("the project's jobs", error))]) from error
-        return super().sync(client, prune=prune, dry_run=dry_run)
+        return super().sync(client, **options)
 
     def _new_client(self) -> Client:
         if _is_test():
