@@ -290,3 +290,20 @@ def test_options_from_other_task_queues_name_their_replacement(options, advice):
     with pytest.raises(ValueError, match=advice) as raised:
         Worker(app="shop").job("send", handler="send", **options)(lambda: None)
     assert "unknown key" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "message"),
+    [
+        ({"delay": "ten"}, ValueError, "not a duration"),
+        ({"at": datetime.fromisoformat("2027-01-01")}, ValueError, "zone"),
+        ({"at": datetime(2027, 1, 1, tzinfo=UTC), "delay": 1}, ValueError, "not both"),
+        ({"request_id": 7}, TypeError, "request_id"),
+    ],
+)
+def test_using_checks_its_options_before_a_transaction_can_commit(options, error, message):
+    @Worker(app="shop").job
+    def receipt(): ...
+
+    with pytest.raises(error, match=message):
+        receipt.using(**options)

@@ -20,17 +20,7 @@ async def trigger_later(
     pool: Pool, trigger: job_pb2.TriggerJobRequest, at: object, delay: object, *, within: float
 ) -> run_pb2.Run:
     """See `AsyncClient.trigger`."""
-    request = job_pb2.TriggerJobLaterRequest(
-        **{field.name: value for field, value in trigger.ListFields()}
-    )
-    if at is None:
-        request.delay.FromMilliseconds(_delay_ms(delay))
-    elif delay is not None:
-        raise ValueError("give at or delay, not both")
-    elif isinstance(at, datetime):
-        request.due_time.CopyFrom(_convert.timestamp(at))
-    else:
-        raise TypeError(f"at: got {type(at).__name__}, expected a datetime with a time zone")
+    request = later_request(trigger, at, delay)
     try:
         response = await pool.call(lambda s: s.jobs.TriggerJobLater, request, within=within)
     except ApiError as error:
@@ -44,6 +34,24 @@ async def trigger_later(
             request_id=request.request_id,
         ) from error
     return response.run
+
+
+def later_request(
+    trigger: job_pb2.TriggerJobRequest, at: object, delay: object
+) -> job_pb2.TriggerJobLaterRequest:
+    """Raises TypeError or ValueError unless exactly one of `at` and `delay` is given and valid."""
+    request = job_pb2.TriggerJobLaterRequest(
+        **{field.name: value for field, value in trigger.ListFields()}
+    )
+    if at is None:
+        request.delay.FromMilliseconds(_delay_ms(delay))
+    elif delay is not None:
+        raise ValueError("give at or delay, not both")
+    elif isinstance(at, datetime):
+        request.due_time.CopyFrom(_convert.timestamp(at))
+    else:
+        raise TypeError(f"at: got {type(at).__name__}, expected a datetime with a time zone")
+    return request
 
 
 def _delay_ms(delay: object) -> int:

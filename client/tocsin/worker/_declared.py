@@ -14,10 +14,13 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
 from tocsin._parameters import Parameters
+from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
+from tocsin.client._later import later_request
 from tocsin.client._triggered import TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.types import Run
+from tocsin.v1 import job_pb2
 from tocsin.worker._attempt import ARGUMENTS_INVALID
 
 if TYPE_CHECKING:
@@ -132,6 +135,11 @@ class Triggering:
         if unknown := options.keys() - (allowed - {"self", "name", "payload"}):
             raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
         options = {**self.options, **options}
+        # Checked now, because the trigger may come only after a transaction has committed.
+        request_id_or_new(options.get("request_id"))
+        at, delay = options.get("at"), options.get("delay")
+        if at is not None or delay is not None:
+            later_request(job_pb2.TriggerJobRequest(), at, delay)
         return replace(self, client=client or self.client, options=options).function()
 
     def _request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
