@@ -241,23 +241,22 @@ async def test_a_change_goes_on_under_the_next_leader(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(walks, "PIECE_MAX", 2)
-    leader = await three.leader()
-    replica, names = three.servers[leader].group.replica, Wide._next_names
-    halfway = asyncio.Event()
+    names, halfway = Wide._next_names, asyncio.Event()
 
     async def halt_halfway(self: Wide, change: BulkOperation) -> list[str]:
-        if self._replica is replica and replica.state.wide[change.id].done >= 4:
+        if not halfway.is_set() and self._replica.state.wide[change.id].done >= 4:
             halfway.set()
             await asyncio.Event().wait()
         return await names(self, change)
 
     monkeypatch.setattr(Wide, "_next_names", halt_halfway)
-    stubs = three.stubs[leader]
+    stubs = three.stubs[await three.leader()]
     await store(stubs)
     for number in range(10):
         await create(stubs, f"j{number}", schedules=HOURLY, exclusions=["days"])
     await store(stubs, crons=EVERYTHING)
     await asyncio.wait_for(halfway.wait(), DEADLINE_S)
+    leader = await three.leader()
     pending = await get_job(stubs, "j9")
     assert pending.exclusion_note == (
         "waiting for the change of calendar default/days, which has reached 4 of 10 jobs"
