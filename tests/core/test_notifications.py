@@ -288,3 +288,17 @@ def test_subscriptions_need_every_member_to_know_of_them(m: Machine) -> None:
     assert c.ApplyJobs(m.request(), (made[0], "=")).schema == 1
     assert c.ApplyJobs(m.request(), (made[0], edited[1])).schema == c.NOTIFY_SCHEMA
     assert c.decode(c.encode(made[1])) == made[1]
+
+
+def test_failed_runs_in_a_row_are_counted_without_a_subscription(m: Machine) -> None:
+    m.done(c.UseSchema(6))
+    m.create(JOB, every_s=0)
+    end(m, well=False)
+    m.done(c.CancelRuns(m.request(), (m.trigger(JOB).name,), ""))
+    end(m, well=False)
+    assert restore(snapshot(m.state)).streaks == m.state.streaks == {JOB: 2}
+    end(m, well=True)
+    assert not m.state.streaks
+    end(m, well=False)
+    m.done(c.DeleteJob(m.request(), JOB, 0, cancel_active=True))
+    assert not m.state.streaks

@@ -640,6 +640,10 @@ def _load_failing(state: State, row: tuple[str, int]) -> None:
     state.failing[row[0]] = row[1]
 
 
+def _load_streak(state: State, row: tuple[str, int]) -> None:
+    state.streaks[row[0]] = row[1]
+
+
 def _load_dropped(state: State, dropped: Dropped) -> None:
     state.dropped_events[dropped.job] = dropped
 
@@ -783,6 +787,7 @@ _TABLES = (
         lambda state: filter(None, [state.access.admin_evicted_sequence]),
         _load_admin_evicted,
     ),
+    _Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
 )
 
 _LOADERS: dict[str, _Loader] = {

@@ -73,8 +73,8 @@ def attempt_ended(state: State, run: Run) -> None:
         _tell(state, EventKind.ATTEMPT_FAILED, run)
 
 
-def run_ended(state: State, run: Run) -> None:
-    """Takes note of a run that has just ended."""
+def run_ended(state: State, run: Run, streak: int) -> None:
+    """Takes note of a run that has just ended, and extended or ended a streak of failures."""
     if run.state is RunState.FAILED:
         if _watched(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)

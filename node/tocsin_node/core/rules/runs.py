@@ -64,6 +64,7 @@ from tocsin_node.core.store.state import State
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # looked up once: that costs more than its use
 _ALLOW = Overlap.ALLOW
 _BACKFILL = Cause.BACKFILL
+_FAILED = RunState.FAILED
 _RETRIES_WHEN_DUE = NOTIFY_SCHEMA  # since which a retry by hand waits for the due time, too
 CHECKPOINT_BYTES_MAX = 16 * 1024
 HISTORY_STEP = 2_000  # runs; the job cleaner proposes further steps
@@ -482,18 +483,29 @@ def _settle_run(state: State, run: Run) -> None:
 
 
 def _after_end(state: State, run: Run, own: RunIndex) -> None:
+    streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
     if state.dependants:
         dependants.start(state, run)
     if state.subscriptions:
-        notifications.run_ended(state, run)
+        notifications.run_ended(state, run, streak)
     if own.watched:
         alerts.set_back(state, run)
     if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:
         drop_if_gone(state, run.job)
+
+
+def _count_streak(state: State, run: Run) -> int:
+    """The number of failed runs in a row that this run extends, or ends by succeeding."""
+    if run.state is RunState.SUCCEEDED:
+        return state.streaks.pop(run.job, 0)
+    if run.state is not _FAILED or state.schema < 6:
+        return 0
+    streak = state.streaks[run.job] = state.streaks.get(run.job, 0) + 1
+    return streak
 
 
 def history_step(state: State, job: str) -> list[str]:

@@ -83,6 +83,7 @@ def drop_job(state: State, name: str) -> None:
             leave_version(state, job, version)
     use_calendars(state, job.template, -1)
     state.failing.pop(name, None)
+    state.streaks.pop(name, None)
     state.retention.results.pop(name, None)
     state.dropped_events.pop(name, None)
     state.changed_jobs[name], state.has_edits = None, True

@@ -154,6 +154,7 @@ class State:
         "runs_by_job",
         "schema",
         "strays",
+        "streaks",
         "subscriptions",
         "term",
         "terms",
@@ -197,6 +198,7 @@ class State:
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
         self.failing: dict[str, int] = {}  # watched jobs, by the index of their first dead letter
+        self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
         # What runs began with that this entry made: by a decision, or by the payload of a trigger.
         self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}
