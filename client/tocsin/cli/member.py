@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._bridge import new_node
 from tocsin.cli._json import as_json
 from tocsin.cli._needs_node import need_node
@@ -73,21 +73,40 @@ def add(settings: Settings, /, *, node_id: str, host: str, wait: bool) -> None:
 
 @member.command(short_help="Remove a node permanently.")
 @click.argument("node_id", metavar="ID", shell_complete=_complete.nodes)
+@_plan.yes_option
 @global_options
 @pass_settings
-def remove(settings: Settings, /, *, node_id: str) -> None:
+def remove(settings: Settings, /, *, node_id: str, yes: bool) -> None:
     """Remove a node, whether or not it is running. Its id can never be used again.
 
-    A leader hands over first, and a running node exits. The change is refused unless a majority
-    of the remaining voters is up to date. Repeating the command is safe.
+    The command prints its plan, and asks on a terminal. A leader hands over first, and a running
+    node exits. The change is refused unless a majority of the remaining voters is up to date.
+    Repeating the command is safe.
 
     \b
     Examples:
       tocsin cluster member remove n1
     """
     with settings.client() as client:
+        _plan.review(_removal_steps(node_id, client.list_members()), yes=yes)
         client.remove_member(node_id)
         _show(settings, client.list_members())
+
+
+def _removal_steps(node_id: str, members: Sequence[Member]) -> list[str]:
+    """Empty if the node is not a member."""
+    leaving = next((each for each in members if each.id == node_id), None)
+    if leaving is None:
+        return []
+    role = "learner" if leaving.learner else leaving.role.lower()
+    state = role if leaving.reachable else "down"
+    voters = [each for each in members if each is not leaving and not each.learner]
+    names = ", ".join(each.id + ("" if each.reachable else " (down)") for each in voters)
+    spare = max(0, sum(each.reachable for each in voters) - len(voters) // 2 - 1)
+    return [
+        f"remove {node_id} ({state}, {leaving.raft_address}); its id can never be used again",
+        f"voters afterwards: {names or 'none'}; further failures tolerated: {spare}",
+    ]
 
 
 def _until_voter(client: Client, node_id: str) -> Sequence[Member]:

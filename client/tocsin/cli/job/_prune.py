@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from tocsin._specs.job_documents import Document, comes_after
-from tocsin.cli import _output
+from tocsin.cli import _output, _plan
 from tocsin.cli._files import BadInput
 from tocsin.cli._progress import Progress
 from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
@@ -39,14 +39,12 @@ def plan(
 
 def confirm(obsolete: Sequence[Job], results: Sequence[JobResult], *, yes: bool) -> None:
     """Prints the plan, and ends the command unless the user accepts it."""
-    for result in results:
-        if result.created or result.changed:
-            _output.note(f"plan: {'create' if result.created else 'update'} {result.name}")
-    for job in obsolete:
-        _output.note(f"plan: delete {job.name}")
-    if not yes:
-        refusal = "nothing was changed: pass --yes to apply this plan"
-        _output.confirm("Apply this plan?", refusal=refusal)
+    steps = [
+        f"{'create' if result.created else 'update'} {result.name}"
+        for result in results
+        if result.created or result.changed
+    ]
+    _plan.review([*steps, *(f"delete {job.name}" for job in obsolete)], yes=yes, required=True)
 
 
 def delete(client: Client, obsolete: Sequence[Job], *, dry_run: bool) -> list[JobResult]:
