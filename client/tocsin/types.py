@@ -320,7 +320,7 @@ class Event:
         max_attempts: The run's attempt limit.
         fencing_token: The fencing token of its last attempt, or 0.
         error_kind: The kind of error, if the attempt failed.
-        error_message: The first 1,024 characters of the error message.
+        error_message: The error message as plain text. Over 1,024 characters, its middle is cut.
     """
 
     kind: EventKind

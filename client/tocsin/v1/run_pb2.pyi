@@ -202,7 +202,7 @@ class Event(_message.Message):
     error_kind: _builtins.str
     """The kind of error, if the attempt failed."""
     error_message: _builtins.str
-    """The first 1,024 characters of the error message."""
+    """The error message as plain text. Over 1,024 characters, its middle is cut."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""

@@ -133,7 +133,7 @@ class Event(Record, frozen=True):
     max_attempts: int = 0
     token: int = 0  # of that attempt
     error_kind: str = ""
-    error_message: str = ""  # its beginning
+    error_message: str = ""  # shortened
 
 
 class Dropped(Record, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from tocsin._display import excerpt
 from tocsin.v1 import calendar_pb2, job_pb2, run_pb2
 from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.model import (
@@ -32,6 +33,7 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
 from tocsin_node.core.store.state import State
 from tocsin_node.service._exclusions import note_of
@@ -243,7 +245,7 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.max_attempts = stored.max_attempts
     proto.fencing_token = stored.token
     proto.error_kind = stored.error_kind
-    proto.error_message = stored.error_message
+    proto.error_message = excerpt(stored.error_message, ERROR_CHARS_MAX)
 
 
 def _attempt(proto: run_pb2.Attempt, stored: Attempt) -> None:

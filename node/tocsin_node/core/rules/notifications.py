@@ -127,9 +127,22 @@ def _tell(state: State, kind: EventKind, run: Run) -> None:
         run.max_attempts,
         last.token if last is not None else 0,
         (last.error_kind or str(last.outcome)) if last is not None and failed else "",
-        last.error_message[:ERROR_CHARS_MAX] if last is not None and failed else "",
+        _event_error(state, last.error_message) if last is not None and failed else "",
     )
     _make(state, event)
+
+
+def _event_error(state: State, message: str) -> str:
+    """The part of an error message that an event stores: its first line and its last lines.
+
+    The API renders it. Rendering depends on Python's Unicode tables, so a rule must not.
+    """
+    if state.schema < 6 or len(message) <= ERROR_CHARS_MAX:
+        return message[:ERROR_CHARS_MAX]
+    head = message[:128].partition("\n")[0] + "\n[...]\n"
+    tail = message[len(head) - ERROR_CHARS_MAX :]
+    whole_lines = tail.partition("\n")[2]
+    return head + (whole_lines if 2 * len(whole_lines) >= len(tail) else tail)
 
 
 def _make(state: State, event: Event) -> None:

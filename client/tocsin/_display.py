@@ -1,0 +1,105 @@
+"""Prepares a program's output for people to read, in any medium.
+
+Colours are dropped, and a redrawn line shows its last state. Every other control character is
+written out, such as `\\x1b`. The result is plain text: a page or chat format must still escape its
+own markup. Stored output, pipes and downloads do not pass through here.
+"""
+
+from __future__ import annotations
+
+import re
+
+CUT = "[...]"
+
+_TO_LINE_START = re.compile(r"\x1b\[[01]?G")
+# Colours, the character set reset of `tput sgr0`, erasing in a line, and hiding the cursor.
+_FORMATTING = re.compile(r"\x1b(?:\[(?:[0-9;:]{0,64}m|[012]?K|\?25[hl])|\(B)")
+_UNFINISHED = re.compile(r"\x1b(?:\[[0-9;:?]{0,64}|\()?\Z")
+_UNFINISHED_CHARS_MAX = 66
+# Not printable to Python, but part of ordinary text: spaces, and the joiners of scripts and emoji.
+_ORDINARY = "\n\t\xa0\u2009\u200c\u200d\u202f\u3000"
+_PIECE_CHARS = 64 * 1024
+
+
+class Renderer:
+    """Renders output that arrives in pieces, in constant memory.
+
+    A result starts with a carriage return if it replaces the unfinished line of earlier results.
+    It contains no other control characters than line feeds and tabs.
+    """
+
+    def __init__(self) -> None:
+        self._held = ""  # the start of an escape sequence
+        self._in_line = False
+        self._returned = False  # the next text replaces the unfinished line
+
+    def feed(self, text: str, *, final: bool = False) -> str:
+        text, self._held = self._held + text, ""
+        if not final and (found := _UNFINISHED.search(text[-_UNFINISHED_CHARS_MAX:])):
+            text, self._held = text[: -len(found[0])], found[0]
+        text = _FORMATTING.sub("", _TO_LINE_START.sub("\r", text))
+        if self._returned:
+            text = "\r" + text
+        self._returned = text.endswith("\r")
+        replaces = False
+        if "\r" in text:
+            lines = [line.rstrip("\r").rpartition("\r") for line in text.split("\n")]
+            replaces = self._in_line and bool(lines[0][1])
+            text = "\n".join([line[2] for line in lines])
+        if text:
+            self._in_line = not text.endswith("\n")
+        return "\r" * replaces + escape(text, keep=_ORDINARY)
+
+
+def render(text: str) -> str:
+    """The whole output as plain lines."""
+    renderer = Renderer()
+    done: list[str] = []
+    line: list[str] = []
+    for start in range(0, len(text), _PIECE_CHARS):
+        end = start + _PIECE_CHARS
+        piece = renderer.feed(text[start:end], final=end >= len(text))
+        if piece.startswith("\r"):
+            line, piece = [], piece[1:]
+        lines, newline, rest = piece.rpartition("\n")
+        if newline:
+            done += [*line, lines, newline]
+            line = []
+        line.append(rest)
+    return "".join(done + line)
+
+
+def excerpt(text: str, limit: int) -> str:
+    """Rendered output in at most `limit` characters: its first line and its last lines."""
+    return shorten(render(text).rstrip(), limit)
+
+
+def last_line(text: str, limit: int = 200) -> str:
+    """The last line of rendered output, which usually names the error, for a table or summary."""
+    line = render(text).rstrip().rpartition("\n")[2]
+    return shorten(" ".join(line.split()), limit)
+
+
+def shorten(text: str, limit: int) -> str:
+    """Cuts the middle out of text over `limit` characters, at line ends where possible."""
+    if len(text) <= limit:
+        return text
+    mark = f"\n{CUT}\n" if "\n" in text else CUT
+    if limit < 2 * len(mark):
+        return text[len(text) - limit :]
+    head = text[: limit // 4].partition("\n")[0]
+    room = limit - len(head) - len(mark)
+    whole_lines = text[-room - 1 :].partition("\n")[2]
+    return head + mark + (whole_lines if 2 * len(whole_lines) >= room else text[-room:])
+
+
+def escape(text: str, *, keep: str = "") -> str:
+    """Writes out each character that is not printable, including line ends. For names and notes."""
+    if text.isprintable():
+        return text
+    table = {
+        ord(char): char.encode("unicode_escape").decode()
+        for char in set(text)
+        if not char.isprintable() and char not in keep
+    }
+    return text.translate(table) if table else text
