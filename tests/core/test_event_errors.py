@@ -17,4 +17,4 @@ def test_an_event_keeps_the_first_line_and_the_end(m):
     m.done(c.Complete(run, m.grant(run), failed, error_message=message, retryable=False))
     kept = m.runs(SUB)[0].event.error_message
     assert len(kept) <= ERROR_CHARS_MAX
-    assert kept.splitlines() == ["exit code 1", "[...]", *rows[-22:], "FATAL: disk full"]
+    assert kept.splitlines() == ["exit code 1", "[...]", *rows[-21:], "FATAL: disk full"]
