@@ -36,6 +36,7 @@ from tocsin_node.recovery import founding
 from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
 from tocsin_node.web.process import WebProcess
 
@@ -109,14 +110,15 @@ async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool)
     monitor = LoopMonitor(
         HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
     )
-    monitoring = asyncio.create_task(monitor.run())
-    collecting = asyncio.create_task(
-        gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads)
+    monitoring = keep_running(monitor.run, "monitoring the event loop")
+    collecting = keep_running(
+        lambda: gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads),
+        "collecting garbage",
     )
     web = WebProcess(config, node_id)
     server.group.replica.alarms.add("web", web.alarms)
     server.group.replica.alarms.add("log_followers", web.follower_alarms)
-    supervising = asyncio.create_task(web.supervise())
+    supervising = keep_running(web.supervise, "supervising the web process")
     dashboard = f" web {node.web_url}" if node.web_address else ""
     addresses = f"api {node.api_address} raft {node.raft_address}{dashboard} pid {os.getpid()}"
     await _first_contact(server.group.engine)

@@ -33,6 +33,7 @@ from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.alarms import Alarms
 from tocsin_node.runtime.gathering import Gathering
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.schedule import keep_rules
 
 PROPOSE_TIMEOUT_S = 10.0
@@ -274,7 +275,7 @@ class Replica:
         )
         if name in self.failing:
             return  # telling it all has not helped before
-        self._retold[listener] = asyncio.get_running_loop().create_task(self._tell_anew(listener))
+        self._retold[listener] = spawn(self._tell_anew(listener), f"resending the state to {name}")
 
     async def _tell_anew(self, listener: Listener) -> None:
         """Tells one listener that everything changed, a part at a time.

@@ -217,7 +217,7 @@ class Server:
 
     def _poll(self, alarm_kind: str, files: Reloaded[Any]) -> None:
         self.group.replica.alarms.add(alarm_kind, files.alarms)
-        self._polling.append(asyncio.create_task(files.poll()))
+        self._polling.append(files.follow())
 
     def _bind(self, server: grpc.aio.Server, certificates: NodeCertificates) -> None:
         """Takes the port of the API, which answers once it is started."""

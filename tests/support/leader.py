@@ -135,6 +135,8 @@ class InstantEngine:
         self.leader_id: str | None = "n1"
         self.term = 1
         self.is_serving = True
+        self.has_vote = True
+        self.leader_commit_index = self.applied_index = 1  # for the readiness probe
         self.log: list[
             tuple[int, list[c.AnyCommand], list[Result]]
         ] = []  # stamp, commands, results

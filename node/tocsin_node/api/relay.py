@@ -16,6 +16,7 @@ import grpc
 from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import Forwarder, forwarding_error
 from tocsin_node.api.metadata import forwarded_metadata
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Route
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
@@ -89,7 +90,9 @@ async def _copy(
     frames: AsyncIterable[bytes], upstream: Any, write: Callable[[bytes], Awaitable[None]]
 ) -> None:
     """Copies both directions until the leader ends the stream."""
-    sending = asyncio.create_task(_send(frames, upstream))
+    sending = spawn(
+        _send(frames, upstream), "relaying a stream to the leader", expected=(grpc.aio.BaseError,)
+    )
     try:
         while (frame := await upstream.read()) is not grpc.aio.EOF:
             await write(frame)

@@ -22,6 +22,7 @@ from tocsin_node.raft.engine import (
     Role,
 )
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.tasks import essential
 
 BEGIN_RETRY_S = 0.1
 # How long a new leader that has no base for cluster time waits for others' clocks.
@@ -94,7 +95,7 @@ class Leadership:
         return self._replica.engine.term
 
     def start(self) -> None:
-        self._task = asyncio.ensure_future(self._follow())
+        self._task = essential(self._follow(), "following leadership", self._on_fatal)
 
     async def stop(self) -> None:
         """Ends the loops for good."""
@@ -121,18 +122,15 @@ class Leadership:
         self._changed.set()
 
     async def _follow(self) -> None:
-        try:
-            while True:
-                await self._on_serving(self.serves)
-                await self._changed.wait()
-                self._changed.clear()
-                if self._running_term not in (None, self._elected_term):
-                    await self._on_serving(False)
-                    await self._end_loops()
-                if self._elected_term is not None and self._running_term is None:
-                    await self._begin(self._elected_term)
-        except Exception as error:
-            self._on_fatal(error)
+        while True:
+            await self._on_serving(self.serves)
+            await self._changed.wait()
+            self._changed.clear()
+            if self._running_term not in (None, self._elected_term):
+                await self._on_serving(False)
+                await self._end_loops()
+            if self._elected_term is not None and self._running_term is None:
+                await self._begin(self._elected_term)
 
     async def _begin(self, term: int) -> None:
         """Writes the term's first command, then starts the loops, unless deposed meanwhile."""

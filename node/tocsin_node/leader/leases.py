@@ -36,6 +36,7 @@ from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import spawn
 
 UNCONFIRMED_MS = 2_000  # from the grant to a sign that the assignment has arrived
 UNREAD_MS = 400  # after a frame of a worker process, until nothing of it is taken to be unread
@@ -302,8 +303,10 @@ class Leases(LeaderLoop):
         await asyncio.shield(self._next_round)
 
     def _begin_round(self) -> asyncio.Future[None]:
-        round_ = asyncio.ensure_future(
-            self._replica.engine.confirm_leadership(timeout=CONFIRM_TIMEOUT_S)
+        round_ = spawn(
+            self._replica.engine.confirm_leadership(timeout=CONFIRM_TIMEOUT_S),
+            "confirming leadership",
+            expected=(RaftError,),
         )
         round_.add_done_callback(self._round_over)
         return round_
@@ -312,8 +315,6 @@ class Leases(LeaderLoop):
         if over is not self._round:
             return
         self._round = None
-        if not over.cancelled():
-            over.exception()  # those who wait have it; if nobody waits any more, that is fine
         waiting, self._next_round = self._next_round, None
         if waiting is None:
             return
@@ -328,14 +329,14 @@ class Leases(LeaderLoop):
             if self._renewals is None:
                 if not self._renewed:
                     return
-                self._renewals = asyncio.ensure_future(self._propose_renewals())
+                self._renewals = spawn(
+                    self._propose_renewals(), "recording lease renewals", expected=(RaftError,)
+                )
                 self._renewals.add_done_callback(self._renewals_over)
             await asyncio.shield(self._renewals)
 
     def _renewals_over(self, over: asyncio.Future[None]) -> None:
         self._renewals = None
-        if not over.cancelled():
-            over.exception()  # those who wait have it; if nobody waits any more, that is fine
 
     async def _propose_renewals(self) -> None:
         batch, self._renewed = self._renewed, {}

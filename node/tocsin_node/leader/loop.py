@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
+from collections.abc import Coroutine
+from typing import Any
 
 from tocsin_node.raft.errors import RaftError
+from tocsin_node.runtime.tasks import spawn
 
 # Cluster time may be set forward while a loop sleeps towards an instant of it; no timer tells.
 SLEEP_MS_MAX = 2_000
@@ -37,7 +38,7 @@ class LeaderLoop(ABC):
     def start(self, term: int) -> None:
         assert self._loop is None, f"{self._name}: term {term} started before the last one stopped"
         self._on_start()
-        self._loop = asyncio.ensure_future(self._run())
+        self._loop = spawn(self._run(), self._name)
 
     async def stop(self) -> None:
         """Cancels the loop and its tasks. Commands already proposed may still be applied."""
@@ -116,8 +117,8 @@ class Tasks:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def spawn(self, work: Awaitable[None], name: str) -> None:
-        task = asyncio.ensure_future(_logged(work, name))
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        task = spawn(work, name)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
 
@@ -130,13 +131,4 @@ class Tasks:
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
-        for task in tasks:
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
-
-
-async def _logged(work: Awaitable[None], name: str) -> None:
-    try:
-        await work
-    except Exception:
-        log.exception("%s failed with an internal error", name)
+        await asyncio.gather(*tasks, return_exceptions=True)

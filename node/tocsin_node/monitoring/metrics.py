@@ -33,6 +33,7 @@ from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
 from tocsin_node.monitoring.probes import Probes
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.loop_monitor import StallCause
+from tocsin_node.runtime.tasks import keep_running
 
 REFRESH_S = 1.0
 QUEUES_MAX = 100  # further ones are counted together, as `other`
@@ -194,8 +195,11 @@ class Metrics:
         paths = {"/livez": probes.liveness, "/readyz": probes.readiness}
         self._server = MetricsServer(self._address, self.registry, protection, paths)
         self.watch()
-        loops = self._refresh_often(), probes.run(), *(each.run() for each in self._leader_series)
-        self._tasks = [asyncio.create_task(each) for each in loops]
+        self._tasks = [
+            keep_running(self._refresh_often, "refreshing the gauges"),
+            keep_running(probes.run, "sampling the health probes"),
+            *(keep_running(each.run, "computing metrics") for each in self._leader_series),
+        ]
 
     def watch(self) -> None:
         """Begins to count."""

@@ -8,6 +8,8 @@ import os
 import socket
 from typing import Any
 
+from tocsin_node.runtime.tasks import spawn
+
 CONNECT_TIMEOUT_S = 4.0
 NEXT_RECORD_DELAY_S = 0.25  # how long a record is tried alone before the next one joins it
 RESOLVE_PERIOD_S = 1.0
@@ -57,7 +59,7 @@ async def _race(records: list[Any]) -> socket.socket:
     try:
         while records or pending:
             if records:
-                pending.add(asyncio.create_task(_connect(records.pop(0))))
+                pending.add(spawn(_connect(records.pop(0)), "connecting to a peer"))
             delay = NEXT_RECORD_DELAY_S if records else None
             done, _ = await asyncio.wait(
                 pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED

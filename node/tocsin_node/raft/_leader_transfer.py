@@ -17,6 +17,7 @@ from tocsin_node.raft._proposals import Proposals
 from tocsin_node.raft._slow_disk import SlowDiskDetector
 from tocsin_node.raft.errors import NotLeader, RaftError, TransferFailed, TransferReason
 from tocsin_node.raft.members import PeerNode
+from tocsin_node.runtime.tasks import spawn
 
 # How long a leader that stops, or is unfit, tries to find a successor.
 HANDOVER_TIMEOUT_S = 1.0
@@ -177,7 +178,7 @@ class Handover:
             self._stays_unfit = ()
         elif any(map(self._is_heir, self._core.members.voting_peers)):
             leave = self._leave_to_another(fitness.reasons, None, HANDOVER_TIMEOUT_S)
-            self._leaving = asyncio.get_running_loop().create_task(leave)
+            self._leaving = spawn(leave, "handing over leadership")
         elif fitness.reasons != self._stays_unfit:
             self._stays_unfit = fitness.reasons
             logger.error(
@@ -214,7 +215,7 @@ class Handover:
             # The entry in flight, the new term, the vote and its watermark each take a sync.
             timeout = HANDOVER_TIMEOUT_S + 5 * slow.sync_s
             leave = self._leave_to_another([reason], target.id, timeout)
-            self._leaving = asyncio.get_running_loop().create_task(leave)
+            self._leaving = spawn(leave, "handing over leadership")
         elif now_s >= self._next_slow_warning_s:
             self._next_slow_warning_s = now_s + SLOW_WARNING_PERIOD_S
             logger.warning(

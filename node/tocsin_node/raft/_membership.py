@@ -20,6 +20,7 @@ from tocsin_node.raft.errors import (
     OutcomeUnknown,
     RaftError,
 )
+from tocsin_node.runtime.tasks import spawn
 
 MEMBERS_MAX = 8  # the largest cluster, and one more while a node is being replaced
 PROMOTION_TIMEOUT_S = 5.0
@@ -104,7 +105,7 @@ class MembershipChanges:
         if not learner or self._promoting is not None or not self._core.own_term_applied():
             return
         if self._is_current(learner, self._members.configuration.index):
-            self._promoting = asyncio.get_running_loop().create_task(self._promote())
+            self._promoting = spawn(self._promote(), "promoting the learner")
 
     async def _promote(self) -> None:
         try:

@@ -44,6 +44,7 @@ from tocsin_node.raft.storage.snapshot import (
     SnapshotHooks,
     SnapshotStore,
 )
+from tocsin_node.runtime.tasks import spawn
 
 CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * CHUNK_BYTES
@@ -331,7 +332,7 @@ class Snapshots:
             found: bytes = await self._aside(partial(_hash, chunks))
             return found
 
-        return asyncio.get_running_loop().create_task(digest())
+        return spawn(digest(), "hashing the state", expected=(SnapshotFailed,))
 
     def handle_digest(self, node: Any, message: Message) -> None:
         if "request" in message:

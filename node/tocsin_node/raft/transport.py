@@ -26,6 +26,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 import pysyncobj.transport
@@ -38,6 +39,7 @@ from tocsin_node.raft.errors import AddressInUse, AddressRefused, NodeRemoved, r
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 from tocsin_node.runtime.listening import listen
+from tocsin_node.runtime.tasks import essential, keep_running
 from tocsin_node.security import certs
 from tocsin_node.security.certs import NodeName
 
@@ -252,8 +254,11 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 task.cancel()
         for peer, address in wanted:
             if (peer, address) not in self._callers:
-                work = self._warn_while_unlinked(peer), self._call(peer)
-                self._callers[peer, address] = [self._loop.create_task(each) for each in work]
+                warn = partial(self._warn_while_unlinked, peer)
+                self._callers[peer, address] = [
+                    keep_running(warn, f"checking the link to node {peer.id}"),
+                    essential(self._call(peer), f"calling node {peer.id}", self._on_fatal),
+                ]
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
         """Sets the contexts for new links, and ends the links of a CA that they do not trust."""
@@ -308,15 +313,12 @@ class Transport(_transport.Transport):  # type: ignore[misc]
     async def _call(self, peer: PeerNode) -> None:
         dialer = Dialer(peer.host, peer.port)
         waited = 0
-        try:
-            while True:
-                waited = 0 if self.is_linked(peer) or self._is_greeting(peer) else waited + 1
-                overdue = waited > LESSER_WAITS and self._options.dials_all()
-                if overdue or (waited and peer.id < self._members.own.id):
-                    await self._call_once(peer, dialer)
-                await asyncio.sleep(self._options.connect_retry_s)
-        except Exception as error:  # Without this the peer would silently never be called again.
-            self._on_fatal(error)
+        while True:
+            waited = 0 if self.is_linked(peer) or self._is_greeting(peer) else waited + 1
+            overdue = waited > LESSER_WAITS and self._options.dials_all()
+            if overdue or (waited and peer.id < self._members.own.id):
+                await self._call_once(peer, dialer)
+            await asyncio.sleep(self._options.connect_retry_s)
 
     def _is_greeting(self, peer: PeerNode) -> bool:
         return any(link.expected is peer for link in self._greeting)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
 from tocsin_node.config import Config, ConfigError, load_auth
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.security import certs
 from tocsin_node.security.settling import read_settled
 
@@ -42,14 +43,14 @@ class Reloaded(ABC, Generic[_T]):
     def _load(self) -> _T:
         """Reads and validates the files. Raises CertificateError or ConfigError."""
 
-    async def poll(self) -> None:
-        """Reloads until cancelled."""
+    def follow(self) -> asyncio.Task[None]:
+        """Starts a task that reloads until it is cancelled."""
+        return keep_running(self._poll, f"reloading {self._what}")
+
+    async def _poll(self) -> None:
         while True:
             await asyncio.sleep(POLL_S)
-            try:
-                await self.reload()
-            except Exception:  # A later update must still be picked up.
-                log.exception("reloading %s failed", self._what)
+            await self.reload()
 
     async def reload(self) -> None:
         try:

@@ -24,7 +24,9 @@ from tocsin_node.core.model import Run
 from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.rules.sweep import Sweep
+from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
 from tocsin_node.service._filters import RunFilter
 from tocsin_node.service._pages import LOOK_EVERY, Slices
@@ -77,7 +79,11 @@ class Sweeps:
                 raise RequestError(
                     "OVERLOADED", f"{SWEEPS_MAX} bulk operations are already in progress"
                 )
-            task = asyncio.ensure_future(self._sweep(key, wide))
+            task = spawn(
+                self._sweep(key, wide),
+                f"bulk operation {request_id}",
+                expected=(RaftError, RequestError),
+            )
             self._tasks[request_id] = (key.digest, task)
             task.add_done_callback(lambda task: self._over(request_id, task))
         else:

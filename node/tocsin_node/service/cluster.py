@@ -26,8 +26,10 @@ from tocsin_node.raft.engine import (
     TransferFailed,
     TransferReason,
 )
+from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import _convert
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.counts import restrict_status
@@ -207,7 +209,9 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise DiskFull("not enough disk space for a backup on this node; try another node")
         self._backing_up = True
         file = self._folder / "snapshots" / f"backup-{secrets.token_hex(8)}.tmp"
-        writing = asyncio.ensure_future(self._replica.engine.backup(file))
+        writing = spawn(
+            self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
+        )
         try:
             # What has begun is not stopped half-way: the file is removed when it is there.
             snapshot = await asyncio.shield(writing)

@@ -11,6 +11,7 @@ from tocsin_node.monitoring.host_checks import probe_disk
 from tocsin_node.raft.members import PeerNode
 from tocsin_node.raft.transport import diagnose_link
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.security import certs
 from tocsin_node.security.reloading import NodeCertificates
 from tocsin_node.service.context import CallContext
@@ -56,7 +57,9 @@ class DiagnosticMethods:
         """Callers share one probe, so a stuck disk holds only one thread."""
         if self._disk_probe is None or self._disk_probe.done():
             config, node_id = self._replica.config, self._replica.engine.node_id
-            self._disk_probe = asyncio.create_task(asyncio.to_thread(probe_disk, config, node_id))
+            self._disk_probe = spawn(
+                asyncio.to_thread(probe_disk, config, node_id), "probing the disk"
+            )
         try:
             return await asyncio.wait_for(asyncio.shield(self._disk_probe), PROBE_WITHIN_S)
         except TimeoutError:

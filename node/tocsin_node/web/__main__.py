@@ -12,6 +12,7 @@ from starlette.applications import Starlette
 
 from tocsin_node.config import ConfigError, UnknownNode, load
 from tocsin_node.runtime.log_format import log_to_stderr
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.settling import read_settled
 from tocsin_node.web.serving import StartError, run
@@ -39,14 +40,16 @@ def _report_ready(app: Starlette) -> None:
         loop.remove_reader(sys.stdin)
         signal.raise_signal(signal.SIGTERM)
 
-    def report_alarm(last: str) -> None:
-        if (alarm := app.state.log_followers.alarm()) != last:
-            print(alarm, flush=True)
-        loop.call_later(ALARM_POLL_S, report_alarm, alarm)
+    async def report_alarms() -> None:
+        last = ""
+        while True:
+            if (alarm := app.state.log_followers.alarm()) != last:
+                print(last := alarm, flush=True)
+            await asyncio.sleep(ALARM_POLL_S)
 
     loop.add_reader(sys.stdin, stop)
     print(flush=True)
-    report_alarm("")
+    app.state.alarm_task = keep_running(report_alarms, "reporting alarms to the node")
 
 
 if __name__ == "__main__":

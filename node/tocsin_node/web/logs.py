@@ -26,6 +26,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.cluster import MEMBER_PATH, Chunk, ClusterLogs, Offset, Position
 from tocsin_node.runlogs.store import Store
+from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.runtime.turns import Turns
 from tocsin_node.web import events, guards
 from tocsin_node.web.sessions import token_of
@@ -90,7 +91,7 @@ async def running(app: Starlette) -> AsyncIterator[None]:
     if config := settings.config:
         folder = config.node_data_dir(settings.node_id) / "logs"
         store = Store(folder, config.raft.disk_min_free_bytes)
-        expiry = asyncio.create_task(_expire(store))
+        expiry = keep_running(lambda: _expire(store), "deleting expired run logs")
     app.state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
     app.state.logs = ClusterLogs(
         app.state.backend.call,

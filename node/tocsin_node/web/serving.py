@@ -16,6 +16,7 @@ from starlette.applications import Starlette
 
 from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.runtime.listening import listen
+from tocsin_node.runtime.tasks import essential
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.reloading import NodeCertificates, Reloaded
 from tocsin_node.security.settling import read_settled
@@ -35,14 +36,19 @@ async def run(settings: Settings, on_ready: Callable[[Starlette], object]) -> No
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with serving(settings) as app:
+    async with serving(settings, on_fatal=lambda _: stop.set()) as app:
         on_ready(app)
         await stop.wait()
 
 
 @contextlib.asynccontextmanager
-async def serving(settings: Settings) -> AsyncIterator[Starlette]:
-    """Serves on the running event loop until the block ends. Raises StartError."""
+async def serving(
+    settings: Settings, *, on_fatal: Callable[[Exception], object] = lambda _: None
+) -> AsyncIterator[Starlette]:
+    """Serves on the running event loop until the block ends. Raises StartError.
+
+    If the HTTP server fails, `on_fatal` is called, and leaving the block raises the exception.
+    """
     app, files = create_app(settings), settings.browser_certificate
     try:
         browser = _BrowserCertificate(*files) if files else None
@@ -68,8 +74,8 @@ async def serving(settings: Settings) -> AsyncIterator[Starlette]:
     config.load()
     config.ssl = _tls(settings.certificates, browser) if settings.tls else None
     server = _Server(config)
-    polls = [asyncio.create_task(each.poll()) for each in (settings.certificates, browser) if each]
-    task = asyncio.create_task(server.serve([listener]))
+    polls = [each.follow() for each in (settings.certificates, browser) if each]
+    task = essential(server.serve([listener]), "serving HTTP", on_fatal)
     try:
         yield app
     finally:

@@ -30,6 +30,7 @@ from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mar
 from tocsin_node.planning import planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
 from tocsin_node.service.base import all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
@@ -200,7 +201,9 @@ class Applying:
                 for number, part in enumerate(parts):
                     key = self._key(f"{round_}.{number}", part)
                     command, refused = await self._decide(key, part, create, decide)
-                    stored.append(asyncio.ensure_future(self._store(command, part, refused)))
+                    storing = self._store(command, part, refused)
+                    # The call reports every failure, through `all_answers`.
+                    stored.append(spawn(storing, "storing jobs", expected=(Exception,)))
             finally:
                 answers = await asyncio.gather(*stored, return_exceptions=True)
             moved: dict[int, Wanted] = {}

@@ -23,6 +23,7 @@ from tocsin_node.core.model import DAY_MS, Run, idempotency_key, namespace_of, u
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.access.permission import of_name
@@ -169,7 +170,8 @@ class Triggers(ServiceBase):
                 raise refuse_field("triggers", count, f"1 to {PART_TRIGGERS}")
             if len(answers) >= UNANSWERED_MAX:
                 await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
-            answer = asyncio.create_task(self._answer(request, context, turn))
+            answering = self._answer(request, context, turn)
+            answer = spawn(answering, "answering triggers", expected=(Exception,))  # see `_over`
             answers.add(answer)
             answer.add_done_callback(functools.partial(_over, answers))
         while answers:

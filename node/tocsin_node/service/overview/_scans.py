@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from google.protobuf.message import Message
 
 from tocsin_node.runtime.slicing import ElapsedClock
+from tocsin_node.runtime.tasks import spawn
 
 QUICK_MS = 20  # a scan this short is repeated for every caller
 REST_FACTOR = 20  # a longer one is reused for this many times its duration
@@ -41,7 +42,7 @@ class Scans:
         age_ms = self._clock.elapsed_ms() - scan.end_ms
         waits = scan.duration_ms <= QUICK_MS or age_ms > OUTDATED_MS
         if waits or age_ms > min(REST_MAX_MS, REST_FACTOR * scan.duration_ms):
-            task = scan.task = scan.task or asyncio.create_task(self._run(scan, compute))
+            task = scan.task = scan.task or spawn(self._run(scan, compute), "computing an overview")
             if waits:
                 await asyncio.wait([task], timeout=WAIT_S)
             if task.done() and not task.cancelled():

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar
 
 from tocsin_node.runtime.slicing import ElapsedClock
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service._pages import Slices
 
 QUICK_US = 2_000  # a scan this cheap is repeated for every caller
@@ -39,7 +40,7 @@ class Shared(Generic[_S]):
         last, age_ms, rest_ms = self.last, self._clock.elapsed_ms() - self._end_ms, self._rest_ms()
         if last is not None and age_ms < rest_ms:
             return last
-        task = self._task = self._task or asyncio.create_task(self._run())
+        task = self._task = self._task or spawn(self._run(), "computing usage")
         if last is not None and age_ms < 2 * rest_ms:
             return last
         return await asyncio.shield(task)  # a caller that gives up finds the result next time

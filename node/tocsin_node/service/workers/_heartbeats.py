@@ -13,6 +13,7 @@ from tocsin_node.leader.leases import Leases
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
+from tocsin_node.runtime.tasks import keep_running
 
 # The pause after a round grows with the fleet, whose heartbeats would otherwise start one each.
 SESSIONS_PER_PAUSE_MS = 10
@@ -63,7 +64,7 @@ class Heartbeats:
                 progress[run] = min(max(item.progress, 0.0), 1.0)
         self._waiting.append(_Heard(sender, instance_id, heartbeat.seq, leases, named, renewed))
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run())
+            self._task = keep_running(self._run, "answering heartbeats")
 
     async def clear(self) -> None:
         """Drops what is unanswered, once the last session has ended."""

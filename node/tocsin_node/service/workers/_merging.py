@@ -16,6 +16,7 @@ from tocsin_node.core.command import Command
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules import fanout
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.workers._reports import GROUP_BYTES_MAX, RETRY_S
 
 SMALL_RUNS = 32  # a larger group is proposed by itself
@@ -51,7 +52,7 @@ class ReportMerger:
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:
             merged = self._open = _Merged()
-            task = asyncio.create_task(self._propose(merged))
+            task = spawn(self._propose(merged), "storing merged reports")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         group, start = merged.group, len(merged.group.runs)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 from tocsin_node.runtime.slicing import ElapsedClock, TimeSlice
+from tocsin_node.runtime.tasks import keep_running
 
 PULSE_S = 0.5  # between two checks for a silent worker
 KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner
@@ -42,7 +44,10 @@ class SessionTimers:
         self._written_ms[stream] = self._clock.elapsed_ms()
         if not self._tasks:
             steps = self._pulse, self._keep_alive, self._release
-            self._tasks = [asyncio.create_task(self._repeat(step)) for step in steps]
+            self._tasks = [
+                keep_running(partial(self._repeat, step), "a worker session timer")
+                for step in steps
+            ]
 
     async def remove(self, stream: Timed) -> None:
         del self._written_ms[stream]

@@ -30,6 +30,7 @@ from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
+from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
@@ -113,7 +114,10 @@ class SessionStream:
         Raises:
             RequestError: the worker broke the rules of the session.
         """
-        tasks = [asyncio.create_task(self._read()), asyncio.create_task(self._write_checkpoints())]
+        tasks = [
+            spawn(self._read(), "reading a worker stream"),
+            spawn(self._write_checkpoints(), "storing checkpoints"),
+        ]
         try:
             await self._write()
         except asyncio.CancelledError:
@@ -458,7 +462,7 @@ class SessionStream:
     def _start_report(
         self, completions: worker_pb2.Completions, commands: Sequence[Command | Group]
     ) -> None:
-        task = asyncio.ensure_future(self._report(completions, commands))
+        task = spawn(self._report(completions, commands), "storing reports")
         self._report_tasks.add(task)
         task.add_done_callback(self._report_done)
 

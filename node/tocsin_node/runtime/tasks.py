@@ -1,0 +1,85 @@
+"""Starts the tasks of a node and of its web process, so that none fails unnoticed.
+
+asyncio reports a task's exception only when the task is garbage collected, and never while its
+owner keeps a reference. All tasks therefore start here, each with a policy for exceptions:
+
+    spawn           work that ends: log the exception
+    keep_running    a loop that can start again: log it and restart the loop
+    essential       a loop that cannot: stop the process
+
+Keep the returned task, because the event loop holds only a weak reference, and cancel it to end it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+RESTART_MIN_S = 1.0
+RESTART_MAX_S = 30.0
+
+log = logging.getLogger("tocsin_node.tasks")
+
+_T = TypeVar("_T")
+
+
+def spawn(
+    work: Coroutine[Any, Any, _T], name: str, *, expected: tuple[type[Exception], ...] = ()
+) -> asyncio.Task[_T]:
+    """Runs `work` once and logs its exception, which awaiting the task also raises.
+
+    Args:
+        name: describes the work in the log, such as "writing a backup".
+        expected: exceptions that are normal outcomes, and that the owner of the task handles.
+    """
+
+    def report(error: Exception) -> None:
+        if not isinstance(error, expected):
+            log.error("%s failed with an internal error", name, exc_info=error)
+
+    return _start(work, name, report)
+
+
+def keep_running(loop: Callable[[], Awaitable[object]], name: str) -> asyncio.Task[None]:
+    """Runs `loop()` until it returns. After an exception it is called again, with backoff."""
+    return spawn(_restarting(loop, name), name)
+
+
+def essential(
+    work: Coroutine[Any, Any, _T], name: str, on_fatal: Callable[[Exception], object]
+) -> asyncio.Task[_T]:
+    """Runs `work` once and passes its exception to `on_fatal`, which logs it and stops."""
+    return _start(work, name, on_fatal)
+
+
+def _start(
+    work: Coroutine[Any, Any, _T], name: str, on_error: Callable[[Exception], object]
+) -> asyncio.Task[_T]:
+    def ended(task: asyncio.Task[_T]) -> None:
+        # asyncio itself passes SystemExit and KeyboardInterrupt on to the caller of the loop.
+        if not task.cancelled() and isinstance(error := task.exception(), Exception):
+            on_error(error)
+
+    task = asyncio.get_running_loop().create_task(work, name=name)
+    task.add_done_callback(ended)
+    return task
+
+
+async def _restarting(loop: Callable[[], Awaitable[object]], name: str) -> None:
+    pause_s = RESTART_MIN_S
+    while True:
+        lasted = asyncio.Event()
+        timer = asyncio.get_running_loop().call_later(RESTART_MAX_S, lasted.set)
+        try:
+            await loop()
+            return
+        except Exception:
+            if lasted.is_set():
+                pause_s = RESTART_MIN_S
+            log.exception("%s failed with an internal error; restarting in %g s", name, pause_s)
+        finally:
+            timer.cancel()
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, RESTART_MAX_S)
