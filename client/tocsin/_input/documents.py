@@ -17,7 +17,7 @@ from typing import Any
 import yaml
 
 from tocsin._input.json_events import json_events
-from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join
+from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join, shown
 
 TEXT_CHARS_MAX = 1024 * 1024  # of a file with one document
 DEPTH_MAX = 100
@@ -84,8 +84,10 @@ def read_document(text: str) -> Parsed:
     return found[0] if found else Parsed(nothing, [], [])
 
 
-def definitions(text: str, *, split_lists: bool = True) -> Iterator[Parsed]:
+def definitions(text: str, *, split_lists: bool = True, is_json: bool = False) -> Iterator[Parsed]:
     """Yields each non-empty document, or each item of a document that is a list.
+
+    With `is_json`, text that no parser accepts gets the JSON parser's error.
 
     Raises:
         DocumentError: after the definitions that precede the error.
@@ -95,9 +97,7 @@ def definitions(text: str, *, split_lists: bool = True) -> Iterator[Parsed]:
     failure: Exception | None = None
     for events in _parsers(text):
         try:
-            composed = _Composer(events, len(text), invalid_bytes=invalid > 0).definitions(
-                split_lists
-            )
+            composed = _Composer(events, text, invalid_bytes=invalid > 0).definitions(split_lists)
             for parsed in itertools.islice(composed, count, None):
                 count += 1
                 yield parsed
@@ -106,7 +106,9 @@ def definitions(text: str, *, split_lists: bool = True) -> Iterator[Parsed]:
             raise
         except (yaml.YAMLError, ValueError, OverflowError) as error:
             # A JSON error past the first key is more precise than the YAML parser's.
-            if not (isinstance(failure, json.JSONDecodeError) and '":' in text[: failure.pos]):
+            if not isinstance(failure, json.JSONDecodeError) or not (
+                is_json or '":' in text[: failure.pos]
+            ):
                 failure = error
     raise _syntax_error(text, failure)
 
@@ -149,12 +151,13 @@ def _syntax_error(text: str, error: Exception | None) -> DocumentError:
 class _Composer:
     """Builds nodes from parser events."""
 
-    def __init__(self, events: Iterator[Any], chars: int, *, invalid_bytes: bool) -> None:
+    def __init__(self, events: Iterator[Any], source: str, *, invalid_bytes: bool) -> None:
+        self._source = source
         self._events = events
         self._invalid_bytes = invalid_bytes
         self._anchors: dict[str, tuple[Node, int, int]] = {}  # node, values, levels
         self._aliased = 0
-        self._aliased_max = min(ALIASED_VALUES_BASE + chars, ALIASED_VALUES_MAX)
+        self._aliased_max = min(ALIASED_VALUES_BASE + len(source), ALIASED_VALUES_MAX)
         self._values = 0
         self._deepest = 0
         self._path: list[str | int] = []
@@ -189,6 +192,12 @@ class _Composer:
         if isinstance(event, yaml.ScalarEvent):
             self._count(1 + len(event.value) // CHARS_PER_VALUE, 0, line)
             node = Node(self._text(event.value, line), line, plain=not event.style)
+            if (
+                node.plain
+                and event.end_mark
+                and self._source.startswith(" #", event.end_mark.index)
+            ):
+                self._check_comment(event.value, event.end_mark.index + 1, line)
         else:
             self._count(1, 1, line)
             if isinstance(event, yaml.MappingStartEvent):
@@ -206,6 +215,13 @@ class _Composer:
             self._count_aliased(self._values - values_before, line)  # It stays in memory.
         self._deepest = max(self._deepest, deepest_before)
         return node
+
+    def _check_comment(self, value: str, start: int, line: int) -> None:
+        """Warns of a comment that looks like the rest of the value, as in `echo order #42`."""
+        is_spaced = not self._source[start + 1 : start + 2].strip("# \t\r\n")
+        if value and (not is_spaced or value.count('"') % 2) and len(self._warnings) <= FAULTS_MAX:
+            message = f"YAML reads # as the start of a comment, so the value is {shown(value)}"
+            self._warnings.append(Fault(self._where(), f"{message}; {_QUOTE}", line))
 
     def _child(self, step: str | int, event: Any) -> Node:
         self._path.append(step)

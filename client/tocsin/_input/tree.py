@@ -91,22 +91,37 @@ def _normal(key: str) -> str:
 
 
 def known_keys(
-    tree: Mapping[str, Tree], known: Collection[str], path: str, faults: list[Fault]
+    tree: Mapping[str, Tree],
+    known: Collection[str],
+    path: str,
+    faults: list[Fault],
+    guesses: Mapping[str, str] | None = None,
 ) -> dict[str, Tree]:
-    """Returns a mapping with its keys spelled as in `known`, and reports all other keys."""
+    """Returns a mapping with its keys spelled as in `known`, and reports all other keys.
+
+    Args:
+        guesses: The advice for each unknown key that people often try.
+    """
     written: dict[str, str] = {}
     for key in tree:
         if len(faults) > FAULTS_MAX:
             break
         name = matching_key(key, known)
         if name is None:
-            close = difflib.get_close_matches(key[:100], known, n=1)
-            names = ", ".join(sorted(known))
-            fix = f"did you mean {close[0]}?" if close else f"expected one of {names}"
+            fix = _advice(key[:100], known, guesses or {})
             faults.append(Fault(join(path, key), f"unknown key; {fix}"))
         elif written.setdefault(name, key) != key:
             faults.append(Fault(join(path, key), f"means the same as {written[name]}; keep one"))
     return {name: tree[key] for name, key in written.items()}
+
+
+def _advice(key: str, known: Collection[str], guesses: Mapping[str, str]) -> str:
+    advice = {**guesses, **{name: f"did you mean {name}?" for name in known}}
+    # More candidates give more accidental matches.
+    close = difflib.get_close_matches(key, advice, n=1, cutoff=0.7 if guesses else 0.6)
+    if found := matching_key(key, guesses) or next(iter(close), None):
+        return advice[found]
+    return f"expected one of {', '.join(sorted(known))}"
 
 
 def join(path: str, key: str | int) -> str:

@@ -39,6 +39,7 @@ class CalendarDocument:
     calendar: Calendar
     warnings: Sequence[Fault]
     node: Node | None = None
+    events: Sequence[tuple[CalendarDates, str]] = ()  # of an iCalendar file, with titles, by date
 
     def explain(self, message: str) -> str:
         """Replaces the API paths in an error from the cluster with the file's keys and lines."""

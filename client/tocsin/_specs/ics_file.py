@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from typing import Any
@@ -21,6 +22,8 @@ REPEATS_MAX = 200_000  # in one file, including past ones
 
 _DAY = timedelta(days=1)
 _TIMING = frozenset({"DTSTART", "DTEND", "DURATION", "RRULE", "RDATE", "EXDATE", "RECURRENCE-ID"})
+# Some exporters write these properties without a value. A line that is continued has one.
+_EMPTY_RULE = re.compile(r"(?im)^(?:RRULE|EXRULE|RDATE|EXDATE)(?:;[^:\n]*)?:\n(?![ \t])")
 # What icalendar and dateutil raise for malformed properties.
 _MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, OSError)
 
@@ -30,6 +33,7 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
     if not text.rstrip().upper().endswith("END:VCALENDAR"):
         raise ConfigError(f"{source}: END:VCALENDAR is missing; export the file again")
     text = "\n".join(line.rstrip() for line in text.replace("\r", "\n").split("\n") if line)
+    text = _EMPTY_RULE.sub("", text)
     try:
         # Bytes, because icalendar treats a one-line string as a path.
         roots = icalendar.Calendar.from_ical(text.strip().encode(errors="replace"), multiple=True)
@@ -40,16 +44,17 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
     except _MALFORMED as error:
         raise ConfigError(f"{source}: invalid iCalendar: {str(error)[:200]}") from error
     reader = _Events(today)
-    spans: list[tuple[date, date]] = []
+    titled: list[tuple[tuple[date, date], str]] = []
     # An event that replaces one repeat must be read before its series.
     for event in sorted(events, key=lambda event: "RECURRENCE-ID" not in event):
         try:
-            spans += reader.spans(event)
+            title = " ".join(str(event.get("SUMMARY", "")).split())[:100] or "(no title)"
+            titled += [(span, title) for span in reader.spans(event)]
         except _MALFORMED as error:
             raise ConfigError(f"{source}: {_title(event)}: {error}") from error
-    if not spans:
+    if not titled:
         raise ConfigError(f"{source}: no all-day events found; only those become excluded dates")
-    spans, warnings = _merged(spans), reader.warnings
+    spans, warnings = _merged(span for span, _ in titled), reader.warnings
     if len(spans) > DATES_MAX:
         spans = [span for span in spans if span[1] >= today - _DAY][:DATES_MAX]
         last = spans[-1][1] if spans else today
@@ -65,7 +70,12 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
     calendar = Calendar(
         name=name, time_zone=zone_name(zone), dates=tuple(CalendarDates(*span) for span in spans)
     )
-    return CalendarDocument(source, calendar, warnings)
+    stored = [
+        (CalendarDates(*span), title)
+        for span, title in sorted(titled)
+        if spans and spans[0][0] <= span[0] <= spans[-1][1]
+    ]
+    return CalendarDocument(source, calendar, warnings, events=stored)
 
 
 class _Events:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import base64
 import json
 import math
+import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -31,6 +32,7 @@ from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_ke
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
+from tocsin._specs.job_guesses import GUESSES
 from tocsin._specs.relative_times import RelativeTime
 from tocsin._specs.values import Pairs
 from tocsin.types import Job
@@ -60,6 +62,7 @@ _KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field
 }
 _API_PATH = re.compile(r"\bjob\.(?:schedules\[(\d+)\]\.?)?([\w.]*)(\[[^:]*)?(?=: )")
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_NOT_FINITE = re.compile(r"NaN|[+-]?Infinity|[+-]?\.(?i:inf|nan)")
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
 
 
@@ -148,15 +151,25 @@ def read_documents(texts: Mapping[str, str]) -> list[Document]:
 
 
 def read_what_is_good(
-    texts: Mapping[str, str], progress: Callable[[], None] = lambda: None
+    texts: Mapping[str, str],
+    progress: Callable[[], None] = lambda: None,
+    *,
+    folders: Mapping[str, str] | None = None,
+    default_cwd: str = "",
 ) -> Documents:
-    """Reads the jobs of files, given by name. Calls `progress` after each job."""
+    """Reads the jobs of files, given by name. Calls `progress` after each job.
+
+    Args:
+        folders: By file name, the absolute path that a relative `cwd` starts from.
+        default_cwd: The `cwd` of commands that have none.
+    """
     faults: list[Fault] = []
     warnings: list[Fault] = []
     documents: list[Document] = []
     seen: dict[str, str] = {}
-    for where, parsed in _definitions(texts, faults, warnings):
-        job = None if parsed.faults else job_from(parsed)
+    for source, where, parsed in _definitions(texts, faults, warnings):
+        folder = (folders or {}).get(source, "")
+        job = None if parsed.faults else job_from(parsed, folder, default_cwd)
         faults += _located(parsed.faults, parsed.node, where)
         warnings += _located(parsed.warnings, parsed.node, where)
         if len(faults) > FAULTS_MAX:
@@ -253,12 +266,13 @@ def _chain(names: Sequence[str]) -> str:
 
 def _definitions(
     texts: Mapping[str, str], faults: list[Fault], warnings: list[Fault]
-) -> Iterator[tuple[str, Parsed]]:
+) -> Iterator[tuple[str, str, Parsed]]:
     for source, text in texts.items():
         number = 0
         try:
-            for number, parsed in enumerate(definitions(text), start=1):
-                yield f"{source}, document {number}", parsed
+            found = definitions(text, is_json=source.lower().endswith(".json"))
+            for number, parsed in enumerate(found, start=1):
+                yield source, f"{source}, document {number}", parsed
             if not number and len(texts) > 1:
                 warnings.append(Fault(source, "the file defines no jobs"))
         except DocumentError as error:
@@ -270,7 +284,7 @@ def _located(faults: Sequence[Fault], node: Node, where: str) -> Iterator[Fault]
         yield replace(fault, path=f"{where}, {fault.path}" if fault.path else where)
 
 
-def job_from(parsed: Parsed) -> Job | None:
+def job_from(parsed: Parsed, folder: str = "", default_cwd: str = "") -> Job | None:
     """Builds the job, or adds to `parsed.faults`."""
     node, faults = parsed.node, parsed.faults
     tree = node.tree()
@@ -278,7 +292,7 @@ def job_from(parsed: Parsed) -> Job | None:
         faults.append(Fault("", f"got {shown(tree)}, expected the keys of a job"))
         return None
     reader = _Reader(faults, parsed.warnings)
-    tree = known_keys(tree, _KEYS, "", faults)
+    tree = known_keys(tree, _KEYS, "", faults, GUESSES)
     name = tree.pop("job", None)
     if not isinstance(name, str):
         reader.fault("job", f"got {shown(name)}, expected the name of a job")
@@ -291,6 +305,10 @@ def job_from(parsed: Parsed) -> Job | None:
         values["payload_base64"] = tree.pop("payload_base64")
     schedules = tree.get("schedules")
     options = reader.options(tree, FIELDS, "")
+    cwd = options["cwd"] or default_cwd
+    # Nothing expands ~ or $HOME, so they stay errors.
+    if folder and options["command"] and cwd and not cwd.startswith(("/", "~", "$")):
+        options["cwd"] = os.path.normpath(os.path.join(folder, cwd))
     each = _schedules(schedules, reader)
     if is_json:
         _add_work(values, options, reader)
@@ -369,6 +387,9 @@ class _Reader:
     def fault(self, path: str, message: str) -> None:
         self.faults.append(Fault(path, message))
 
+    def warn(self, path: str, message: str) -> None:
+        self._warnings.append(Fault(path, message))
+
     def options(
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
     ) -> dict[str, Any]:
@@ -384,9 +405,9 @@ class _Reader:
                 self.fault(join(path, key), str(error))
         for key, value in tree.items():
             if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
-                self._warnings.append(Fault(join(path, key), NO_VALUE))
+                self.warn(join(path, key), NO_VALUE)
         for warning in interval_warnings(options):
-            self._warnings.append(Fault(join(path, "every"), _with_keys(warning)))
+            self.warn(join(path, "every"), _with_keys(warning))
         return options
 
 
@@ -414,22 +435,28 @@ def _parsed(field: Field, value: Any) -> Any:
 def _json_of(node: Node, key: str, reader: _Reader) -> Any:
     """The value of a key as JSON has it."""
     try:
-        return _json_value(node.find(key)[1])
+        return _json_value(node.find(key)[1], key, reader)
     except ValueError as error:
         reader.fault(key, str(error))
         return None
 
 
-def _json_value(node: Node) -> Any:
+def _json_value(node: Node, path: str, reader: _Reader) -> Any:
     if isinstance(node.value, dict):
-        return {key: _json_value(value) for key, value in node.value.items()}
+        return {
+            key: _json_value(value, join(path, key), reader) for key, value in node.value.items()
+        }
     if isinstance(node.value, list):
-        return [_json_value(item) for item in node.value]
+        return [_json_value(item, join(path, n), reader) for n, item in enumerate(node.value)]
     text = node.value
     if not node.plain:
         return text
     if text in _WORDS:
         return _WORDS[text]
+    if _NOT_FINITE.fullmatch(text):
+        reader.warn(
+            path, f"{text} is not a JSON number, so it is sent as text; quote or replace it"
+        )
     if not _NUMBER.fullmatch(text):
         return text
     number = json.loads(text)

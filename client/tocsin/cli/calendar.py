@@ -5,17 +5,19 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._specs.calendar_file import CalendarDocument
 from tocsin._specs.times import shown_instant
 from tocsin.calendar import (
     Calendar,
     CalendarApplied,
     CalendarDates,
     CalendarPreview,
+    CalendarStretch,
     CalendarWindow,
 )
 from tocsin.cli import _complete, _output
@@ -30,6 +32,7 @@ from tocsin.cli._values import BOUND
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+RULES_SHOWN = 100  # by a dry run
 POLL_S = 0.2  # between two looks at a change that is waited for
 
 
@@ -127,6 +130,8 @@ def apply(
             if not dry_run and (wait or document is not documents[-1]):
                 applied = replace(applied, calendar=_wait(client, applied.calendar))
             results.append(applied)
+            if dry_run:
+                _note_rules(document)
     if len(results) == 1:
         _output.show_object(
             settings,
@@ -143,6 +148,21 @@ def apply(
         name=lambda one: one.calendar.name,
         empty="no calendars",
     )
+
+
+def _note_rules(document: CalendarDocument) -> None:
+    """Lists what a file excludes. An event is listed once, with its next date."""
+    today = str(datetime.now(UTC).date())
+    upcoming: dict[str, str] = {}
+    for dates, title in document.events:
+        if str(dates.last) >= today:
+            upcoming.setdefault(title, f"{_shown_dates(dates)}  {title}")
+    lines = [*upcoming.values()] or [" ".join(rule) for rule in _rules(document.calendar)]
+    _output.note(f"{document.calendar.name} would exclude:")
+    for line in lines[:RULES_SHOWN]:
+        _output.note(f"  {line}")
+    if len(lines) > RULES_SHOWN:
+        _output.note(f"  and {len(lines) - RULES_SHOWN} more")
 
 
 def _outcome(applied: CalendarApplied, dry_run: bool) -> str:
@@ -282,8 +302,12 @@ def preview(
         else:
             with explained(documents[0]):
                 found = client.preview_calendar(documents[0].calendar, after=after, count=count)
+    events = documents[0].events if documents else ()
     _output.show_object(
-        settings, lambda: as_json(found), name=name or "", text=lambda: _print_preview(found)
+        settings,
+        lambda: as_json(found),
+        name=name or "",
+        text=lambda: _print_preview(found, events),
     )
 
 
@@ -292,9 +316,7 @@ def _print(found: Calendar) -> None:
         [
             ("calendar", found.name),
             ("zone", found.time_zone),
-            *[("dates", _shown_dates(dates)) for dates in found.dates],
-            *[("weekly", _shown_window(window)) for window in found.windows],
-            *[("cron", expression) for expression in found.crons],
+            *_rules(found),
             ("description", found.description or "-"),
             ("jobs", str(found.job_count)),
             ("last change", _shown_change(found)),
@@ -305,16 +327,33 @@ def _print(found: Calendar) -> None:
     )
 
 
-def _print_preview(found: CalendarPreview) -> None:
+def _rules(found: Calendar) -> list[tuple[str, str]]:
+    return [
+        *[("dates", _shown_dates(dates)) for dates in found.dates],
+        *[("weekly", _shown_window(window)) for window in found.windows],
+        *[("cron", expression) for expression in found.crons],
+    ]
+
+
+def _titles(stretch: CalendarStretch, events: Sequence[tuple[CalendarDates, str]]) -> list[str]:
+    """The events in a period of whole days. Its end is the day after the last."""
+    first, end = stretch.local_from[:10], stretch.local_to[:10] or "9999"
+    found = (
+        title for dates, title in events if str(dates.first) < end and str(dates.last) >= first
+    )
+    return list(dict.fromkeys(found))
+
+
+def _print_preview(found: CalendarPreview, events: Sequence[tuple[CalendarDates, str]]) -> None:
     if found.stretches:
         _output.table(
-            ["FROM", "TO", "UTC", "RULES"],
+            ["FROM", "TO", "UTC", "EVENTS" if events else "RULES"],
             [
                 [
                     one.local_from,
                     one.local_to or "forever",
                     shown_instant(one.from_time),
-                    "; ".join(one.rules),
+                    "; ".join(_titles(one, events) or one.rules),
                 ]
                 for one in found.stretches
             ],

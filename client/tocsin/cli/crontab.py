@@ -6,12 +6,13 @@ change, prints the plan, and applies it.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import getpass
 import os
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -27,8 +28,9 @@ from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
 from tocsin.crontab._machine import is_command, is_user
+from tocsin.crontab._names import digest_of, distinct_names
 from tocsin.crontab._plan import NotACrontab
-from tocsin.errors import ApiError, ConfigError, InvalidArgument
+from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
 from tocsin.schedule import Cron
 from tocsin.types import Applied, Job
 from tocsin.workers.shell_payload import HANDLER
@@ -154,18 +156,25 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         ]
         scopes += folder.items()
     _check_names(steps)
+    _tell_apart(steps, options["namespace"])
     if options["offline"]:
         _finish(settings, plans, steps, [], options, done=False)
         return
-    with settings.client() as client:
+    with contextlib.ExitStack() as stack:
         try:
+            client = stack.enter_context(settings.client())
+            stored = _imported(client, scopes, options["namespace"])
+            _keep_names(client, steps, stored, options["namespace"])
             for step in steps:
                 _ask(client, step)
-            gone = _gone(client, scopes, steps, options)
-        except (ApiError, ConfigError):
+        except (ApiError, ConfigError) as error:
             # The lines have been read, which is worth showing even so; the failure follows.
             _print_plan(settings, plans, steps)
+            if options["dry_run"] and isinstance(error, ConfigError | Unavailable):
+                _output.note("note: add --offline for a dry run without a cluster")
             raise
+        planned = {step.job.name for step in steps}
+        gone = [name for name in stored if name not in planned]
         refused = _refusals(plans, steps)
         done = not options["dry_run"] and not (options["strict"] and refused)
         if done:
@@ -271,6 +280,27 @@ def _check_names(steps: Sequence[_Step]) -> None:
             )
 
 
+def _tell_apart(steps: Sequence[_Step], namespace: str) -> None:
+    names = distinct_names({step.entry.job_name: step.entry.command for step in steps})
+    for step in steps:
+        if name := names.get(step.entry.job_name):
+            step.job = replace(step.job, name=f"{namespace}/{name}")
+
+
+def _keep_names(
+    client: Client, steps: Sequence[_Step], stored: Mapping[str, str], namespace: str
+) -> None:
+    """Keeps the names of existing jobs, because `_tell_apart` depends on the other lines."""
+    by_line = {(label, digest_of(name)): name for name, label in stored.items()}
+    for step in steps:
+        plain = f"{namespace}/{step.entry.job_name}"
+        name = plain if plain in stored else by_line.get((step.job.labels[LABEL], digest_of(plain)))
+        if name is None and step.job.name != plain:
+            with contextlib.suppress(NotFound):
+                name = client.get_job(plain).name  # Its label may have been changed.
+        step.job = replace(step.job, name=name or step.job.name)
+
+
 def _ask(client: Client, step: _Step) -> None:
     try:
         step.action = _action(client.apply_job(step.job, validate_only=True))
@@ -282,20 +312,13 @@ def _action(applied: Applied) -> str:
     return "create" if applied.created else "update" if applied.changed else "no change"
 
 
-def _gone(
-    client: Client,
-    scopes: Sequence[tuple[str, str]],
-    steps: Sequence[_Step],
-    options: dict[str, Any],
-) -> list[str]:
-    """Jobs that an earlier import made of lines which are no longer there, and which still fire."""
-    planned = {step.job.name for step in steps}
-    stored = dict.fromkeys(
-        job.name
+def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str) -> dict[str, str]:
+    """The jobs of earlier imports, each with the label of its file."""
+    return {
+        job.name: job.labels.get(LABEL, "")
         for key, value in dict.fromkeys(scopes)
-        for job in client.list_jobs(options["namespace"], f"label.{key}={value}")
-    )
-    return [name for name in stored if name not in planned]
+        for job in client.list_jobs(namespace, f"label.{key}={value}")
+    }
 
 
 def _refusals(plans: Sequence[Plan], steps: Sequence[_Step]) -> int:

@@ -30,6 +30,7 @@ from tocsin.crontab._plan import (
 )
 from tocsin.crontab._schedule import (
     checked_schedule,
+    sixth_field,
     split_schedule,
 )
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ENV_NAME, USER_NAME
@@ -287,6 +288,14 @@ class _Reader:
                 line_number,
                 "the command begins with -, which the shell reads as an option",
                 "remove the option",
+            )
+        if len(fields) == 5 and (word := sixth_field(command)):
+            self._warn(
+                line_number,
+                f"the command begins with {word}, which looks like a sixth time field; a crontab "
+                f"has five, so the schedule is {schedule} and the command will probably fail",
+                "leave out the seconds, or use `tocsin job create --cron` (for Quartz, with "
+                "--cron-dialect quartz)",
             )
         for message, fix in command_warnings(raw_command):
             self._warn(line_number, message, fix)

@@ -64,6 +64,16 @@ _ITEM = re.compile(
 _OTHER_CRONS = re.compile(r"[?#]|[0-9(][LWH]|[LWHR][0-9(/-]|L|W|LW|H|R")
 
 
+_DAY_WORD = rf"(?:[0-7]|{'|'.join(_WEEKDAYS)})"
+_SIXTH_FIELD = re.compile(rf"(?i)(\?|{_DAY_WORD}(?:[-,/#]{_DAY_WORD})*L?)[ \t]")
+
+
+def sixth_field(command: str) -> str:
+    """The first word of a command if it looks like a day of week, as in a Quartz expression."""
+    found = _SIXTH_FIELD.match(command)
+    return found[1] if found else ""
+
+
 def checked_schedule(fields: list[str], column: str, command: str, time_zone: str | None) -> str:
     """The schedule to store, if cron and Tocsin fire it at the same times.
 

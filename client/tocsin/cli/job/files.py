@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -367,11 +368,30 @@ def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
     return f"would {verb}" if dry_run else f"{verb}d"
 
 
-def read_jobs(settings: Settings, files: Sequence[str]) -> Documents:
-    """Reads job files and prints their warnings. Raises BadInput with all their errors."""
+def read_files(
+    files: Sequence[str], *, has_folder: bool = True, default_cwd: str = ""
+) -> Documents:
+    """Reads job files and prints their warnings.
+
+    Args:
+        has_folder: Whether a relative `cwd` is allowed. It starts from the file's folder.
+        default_cwd: The `cwd` of commands that have none.
+    """
     texts = {source_name(name): read_text(name, "a job file", FILE_BYTES_MAX) for name in files}
-    read = read_what_is_good(texts, Progress("read").advance)
+    folders = {
+        source_name(name): os.path.dirname(os.path.abspath(name))
+        for name in files
+        if has_folder and name != "-" and os.path.isfile(name)
+    }
+    progress = Progress("read").advance
+    read = read_what_is_good(texts, progress, folders=folders, default_cwd=default_cwd)
     warn(read.warnings)
+    return read
+
+
+def read_jobs(settings: Settings, files: Sequence[str], *, has_folder: bool = True) -> Documents:
+    """Like `read_files`, but raises BadInput with all their errors."""
+    read = read_files(files, has_folder=has_folder)
     if read.faults:
         # Validating many jobs would delay errors that are already known.
         more = _faults_told(settings, read) if 0 < len(read.good) <= CHUNK else []

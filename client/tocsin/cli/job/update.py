@@ -87,7 +87,7 @@ def edit(settings: Settings, /, *, name: str) -> None:
     path, stored = Path(file.name), False
     try:
         click.edit(filename=file.name)
-        document, *others = read_jobs(settings, [file.name]).good
+        document, *others = read_jobs(settings, [file.name], has_folder=False).good
         if others or document.name != old.name:
             raise BadInput(f"the file must define only the job {old.name}")
         with settings.client() as client:

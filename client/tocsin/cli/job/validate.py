@@ -6,16 +6,15 @@ from collections.abc import Sequence
 
 import click
 
-from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
-from tocsin._specs.job_documents import FILE_BYTES_MAX, BadDocuments, read_what_is_good
+from tocsin._specs.job_documents import BadDocuments
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config, preview_offline, validate_job
-from tocsin.cli._files import BadInput, list_files, read_text, warn
+from tocsin.cli._files import BadInput, list_files
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
 from tocsin.cli._schedule_notes import print_notes
-from tocsin.cli.job.files import files_option
+from tocsin.cli.job.files import files_option, read_files
 
 
 @click.command(short_help="Check job files without a cluster.")
@@ -35,11 +34,7 @@ def validate(settings: Settings, /, *, paths: Sequence[str], recursive: bool) ->
     """
     need_node("tocsin job validate")
     config = checked_config(settings.config) if settings.config else None
-    files = list_files(paths, recursive=recursive).files
-    read = read_what_is_good(
-        {source_name(name): read_text(name, "a job file", FILE_BYTES_MAX) for name in files}
-    )
-    warn(read.warnings)
+    read = read_files(list_files(paths, recursive=recursive).files)
     faults = list(read.faults)
     for document in read.good:
         try:

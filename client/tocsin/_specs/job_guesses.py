@@ -1,0 +1,38 @@
+"""Job keys that people guess, often from other schedulers, and what to use instead."""
+
+from __future__ import annotations
+
+_KEYS = {
+    "attempt_timeout": "timeout time_limit execution_timeout max_duration max_runtime",
+    "max_attempts": "retries retry max_retries attempts tries retry_policy backoff_limit",
+    "retry_initial": "retry_delay backoff retry_backoff",
+    "after": "depends_on depends dependencies needs requires upstream",
+    "cron": "crontab",
+    "every": "interval frequency period",
+    "at": "run_at eta",
+    "start": "start_date start_time",
+    "end": "end_date end_time until",
+    "command": "cmd run script exec",
+    "cwd": "dir directory workdir working_dir working_directory",
+    "env": "environment variables",
+    "secret_env": "secrets",
+    "handler": "function task",
+    "args": "kwargs arguments params parameters",
+    "labels": "tags owner",
+    "max_concurrent": "concurrency parallelism max_instances max_active_runs",
+    "overlap": "concurrency_policy",
+    "misfire": "catchup",
+    "exclude": "calendar calendars holidays",
+}
+_PAUSE = "a definition cannot pause a job: use `tocsin job pause`"
+_NOTIFY = "subscribe to failures with `tocsin notification create`"
+
+KEY_BY_GUESS = {guess: key for key, guesses in _KEYS.items() for guess in guesses.split()}
+# The advice for each guess.
+GUESSES = {
+    **{guess: f"did you mean {key}?" for guess, key in KEY_BY_GUESS.items()},
+    **dict.fromkeys(("paused", "enabled", "disabled", "suspend"), _PAUSE),
+    **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
+    "schedule": "did you mean cron, every, at or schedules?",
+    "namespace": "write the name as job: NAMESPACE/JOB",
+}
