@@ -75,9 +75,16 @@ def excerpt(text: str, limit: int) -> str:
 
 
 def last_line(text: str, limit: int = 200) -> str:
-    """The last line of rendered output, which usually names the error, for a table or summary."""
+    """The last line of rendered output, which usually names the error, for a table."""
     line = render(text).rstrip().rpartition("\n")[2]
     return shorten(" ".join(line.split()), limit)
+
+
+def summary(text: str, limit: int = 300) -> str:
+    """The first and last lines of rendered output, as one line."""
+    first, _, rest = render(text).strip().partition("\n")
+    between = f" {CUT} " if "\n" in rest else " "
+    return shorten(" ".join((first + between + rest.rpartition("\n")[2]).split()), limit)
 
 
 def shorten(text: str, limit: int) -> str:

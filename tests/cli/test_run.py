@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -61,7 +62,8 @@ def test_get_shows_attempts_and_why_it_waits(tocsin: Tocsin, client: FakeClient)
     shown = tocsin("run", "get", run.name).stdout
     assert "no worker offers handler 'x'" in shown
     assert str(2**53 + 1) in shown
-    assert "exit-code-1: oh\\x1b[31m no\\nreally" in shown
+    assert re.search(r"^error +oh no\n +really$", shown, re.MULTILINE)
+    assert shown.endswith("exit-code-1: really\n")
     assert "\x1b" not in shown
 
 
@@ -113,7 +115,7 @@ def test_get_shows_output_in_lines_and_lets_nothing_move_the_cursor(
     lines = tocsin("run", "get", client.runs[0].name).stdout.splitlines()
     at = next(at for at, line in enumerate(lines) if line.startswith("output "))
     assert lines[at].split() == ["output", "one"]
-    assert lines[at + 1].strip() == "two \\x1b[31m"
+    assert lines[at + 1].strip() == "two"
     assert lines[at - 1].split(maxsplit=1) == ["result", "exit_code 0, duration_ms 7"]
 
 

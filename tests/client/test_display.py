@@ -6,7 +6,7 @@ import unicodedata
 
 import pytest
 
-from tocsin._display import CUT, Renderer, escape, excerpt, last_line, render, shorten
+from tocsin._display import CUT, Renderer, escape, excerpt, last_line, render, shorten, summary
 
 PARTS = [
     *[
@@ -71,9 +71,10 @@ def test_any_output_is_harmless_and_renders_the_same_in_any_pieces(seed):
         assert re.sub(r"(?m)^.*\r", "", "".join(pieces)) == shown, (raw, cuts)
 
         limit = rng.randrange(30, 200)
-        for summary in (excerpt(raw + "\nFATAL\n", limit), last_line(raw + "\nFATAL\n", limit)):
-            assert len(summary) <= limit, (raw, limit)
-            assert summary.endswith("FATAL"), (raw, limit)
+        for shortener in (excerpt, last_line, summary):
+            short = shortener(raw + "\nFATAL\n", limit)
+            assert len(short) <= limit, (raw, limit)
+            assert short.endswith("FATAL"), (raw, limit)
         assert len(shorten(raw, limit - 30)) <= limit - 30, (raw, limit)
 
 

@@ -122,7 +122,7 @@ async def test_each_handler_gets_its_own_records_and_traceback(site, caplog):
 
 
 async def test_escapes_are_text_on_a_terminal_and_exact_in_a_pipe(site):
-    raw = b"\x1b]0;title\x07\x1b[2J\r\xc2\x9b\xff\xe2\x80\xae\t\xc3\xa9\n"
+    raw = b"50%\r\x1b[K\x1b[31m\x1b]0;title\x07\x1b[2J\xc2\x9b\xff\xe2\x80\xae\t\xc3\xa9\n"
     (site.folder / "raw").write_bytes(raw)
     run = await start(site, "cat raw", "team/job")
     assert (await site.shell("tocsin logs -f team/job"))[:2] == (0, raw)
@@ -133,7 +133,7 @@ async def test_escapes_are_text_on_a_terminal_and_exact_in_a_pipe(site):
     finally:
         os.close(screen)
         os.close(terminal)
-    assert shown == r"\x1b]0;title\x07\x1b[2J\r\x9b\xff\u202e" + "\té\r\n"
+    assert shown == r"\x1b]0;title\x07\x1b[2J\x9b\xff\u202e" + "\té\r\n"
 
 
 async def test_the_logs_page(site):

@@ -3,6 +3,7 @@
 import json
 import os
 import pwd
+import sys
 
 import pytest
 
@@ -85,3 +86,9 @@ def test_bad_payload_keys_are_named(parts):
 def test_default_payloads_have_only_keys_that_older_workers_know():
     keys = list(json.loads(ShellPayload("true").to_json_bytes()))
     assert keys == ["command", "cwd", "env", "shell", "stdin"]
+
+
+@pytest.mark.parametrize(("env", "logged"), [({}, "step 1\n"), ({"PYTHONUNBUFFERED": ""}, "")])
+def test_python_output_is_not_held_in_a_buffer(env, logged):
+    dies = f"{sys.executable} -Sc 'import os; print(\"step 1\"); os._exit(0)'"
+    assert run(dies, env=env)["output"] == logged

@@ -19,9 +19,12 @@ from typing import Any, Generic, TypeVar
 
 import click
 
+from tocsin import _display
 from tocsin.cli._options import Settings
 
 Item = TypeVar("Item")
+
+safe = _display.escape
 
 # Between two columns of a table.
 _GAP = "  "
@@ -178,13 +181,9 @@ def lower_bound(count: int) -> str:
     return f"{count}+" if count >= 1000 else str(count)
 
 
-def safe(text: str) -> str:
-    """The text on one line, with what could move the cursor or change colours written out."""
-    if text.isprintable():
-        return text
-    return "".join(
-        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
-    )
+def lines_of(output: str) -> list[str]:
+    """A program's output as the value of a field."""
+    return _display.render(output).expandtabs().splitlines()
 
 
 def _table_on_terminal(

@@ -9,10 +9,11 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from tocsin._display import last_line
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.errors import Unavailable, WaitTimeout
-from tocsin.types import Attempt, AttemptOutcome, Run, RunState
+from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, Run, RunState
 
 if TYPE_CHECKING:
     from tocsin.cli._options import Settings
@@ -103,14 +104,19 @@ def print_attempts(attempts: Sequence[Attempt]) -> None:
                 attempt.worker_id,
                 shown_instant(attempt.start_time, milliseconds=True),
                 shown_elapsed(_elapsed(attempt.start_time, attempt.end_time)),
-                f"{attempt.error}(output dropped)"
-                if attempt.error and attempt.output_dropped
-                else str(attempt.error or "-"),
+                _error(attempt),
             ]
             for number, attempt in zip(_numbers(attempts), attempts, strict=True)
         ],
         right=[True, False, True, False, False, True, False],
     )
+
+
+def _error(attempt: Attempt) -> str:
+    if attempt.error is None:
+        return "-"
+    said = "(output dropped)" if attempt.output_dropped else last_line(attempt.error.message)
+    return ": ".join(filter(None, (attempt.error.kind, said)))
 
 
 def took(run: Run) -> timedelta | None:
@@ -170,21 +176,24 @@ def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     text, rest = output_of(run)
     if text is None:
         shown = run.result.decode(errors="backslashreplace")
-        return [("result", shown.rstrip("\n").split("\n") if shown else "-")]
+        return [("result", _output.lines_of(shown) or "-")]
     fields: list[tuple[str, str | list[str]]] = [
         ("result", ", ".join(f"{key} {value}" for key, value in rest.items()))
     ]
     if text:
-        fields.append(("output", text.rstrip("\n").split("\n")))
+        fields.append(("output", _output.lines_of(text)))
     return fields
 
 
 def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
-    """The process, output and traceback of the last attempt."""
-    details = run.attempts[-1].details if run.attempts else None
-    if details is None:
+    """The error, process, output and traceback of the last attempt."""
+    if not run.attempts:
         return []
+    error, details = run.attempts[-1].error, run.attempts[-1].details or AttemptDetails()
     fields: list[tuple[str, str | list[str]]] = []
+    if error and not details.traceback:
+        # After its first line, a command's error repeats the end of the output.
+        fields.append(("error", _output.lines_of(error.message)[: 1 if details.output else None]))
     if process := details.process:
         end = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
         memory = f"{process.peak_memory_bytes / 2**20:.1f} MiB"
@@ -193,8 +202,8 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
             ("left running", ", ".join(process.left_running)),
             ("killed", ", ".join(process.killed)),
         ]
-    fields.append(("output", details.output.splitlines()))
-    fields.append(("traceback", details.traceback.splitlines()))
+    fields.append(("output", _output.lines_of(details.output)))
+    fields.append(("traceback", _output.lines_of(details.traceback)))
     return [field for field in fields if field[1]]
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._display import Renderer
 from tocsin.cli import _names, _output
 from tocsin.cli._options import (
     Settings,
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from tocsin import Client, LogChunk
 
 _JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z(~.+)?$).+")
-_BETWEEN_BREAKS = re.compile(r"[^\n\t]+")
+_ERASE_LINE = "\r\x1b[K"
 
 
 @click.command(short_help="Print or follow the log of a run.")
@@ -44,8 +45,8 @@ def logs(settings: Settings, /, *, name: str, follow: bool, attempt: int | None)
     """Print a command's output, or what a Python handler logged.
 
     For a job, prints its latest run that has started. With --follow, waits for a pending run if
-    none is running. On a terminal, control characters are shown as text; a pipe or file receives
-    the exact bytes.
+    none is running. A terminal shows the last state of a progress bar, no colours, and other
+    control characters as text. A pipe or file receives the exact bytes.
 
     \b
     Examples:
@@ -81,6 +82,7 @@ def _run_name(client: Client, name: str, follow: bool) -> str:
 
 def _print(chunks: Iterable[LogChunk]) -> None:
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+    renderer = Renderer()
     for chunk in chunks:
         if chunk.excerpt:
             instead = "; showing the excerpt from the run's record" if chunk.data else ""
@@ -91,8 +93,9 @@ def _print(chunks: Iterable[LogChunk]) -> None:
                     '`print` is captured only with executor="process"'
                 )
         if sys.stdout.isatty():
-            text = decoder.decode(bytes(chunk)).replace("\r\n", "\n")
-            click.echo(_BETWEEN_BREAKS.sub(lambda part: _output.safe(part[0]), text), nl=False)
+            text = renderer.feed(decoder.decode(bytes(chunk)))
+            click.echo(text.replace("\r", _ERASE_LINE), nl=False)
         else:
             click.echo(bytes(chunk), nl=False)
-    click.echo(decoder.decode(b"", final=True), nl=False)
+    rest = renderer.feed(decoder.decode(b"", final=True), final=True)
+    click.echo(rest.replace("\r", _ERASE_LINE), nl=False)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._display import summary
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
@@ -356,7 +357,7 @@ def test(ctx: click.Context, settings: Settings, /, *, name: str, wait_timeout: 
 
 def _told(run: Run) -> str:
     error = next((each.error for each in reversed(run.attempts) if each.error), None)
-    why = f": {error.message or error.kind}" if error else ""
+    why = f": {summary(error.message) or error.kind}" if error else ""
     if not run.state.is_final:
         return _output.safe(
             f"{run.name} is not delivered yet, {run.state_reason or 'pending'}{why}"

@@ -213,9 +213,9 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
         data = {"run": found.name, "output": raw.decode(errors="backslashreplace")}
         _output.show_object(settings, lambda: data, name=found.name, text=lambda: None)
         return
-    if sys.stdout.isatty():  # where what moves the cursor or changes colours is written out
-        for line in raw.decode(errors="backslashreplace").splitlines():
-            click.echo(_output.safe(line))
+    if sys.stdout.isatty():
+        for line in _output.lines_of(raw.decode(errors="backslashreplace")):
+            click.echo(line)
         return
     click.echo(raw, nl=bool(raw) and not raw.endswith(b"\n") and text is not None)
 

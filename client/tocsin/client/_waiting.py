@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncGenerator, Iterable
 from typing import Protocol
 
+from tocsin._display import render
 from tocsin._transport.channel import Pool
 from tocsin.errors import (
     DeadlineExceeded,
@@ -199,6 +200,6 @@ def _unended(runs: list[Run]) -> str:
 def _ended_badly(runs: list[Run]) -> str:
     first = runs[0]
     error = next((a.error for a in reversed(first.attempts) if a.error is not None), None)
-    why = str(error) if error is not None else first.state_reason
+    why = render(str(error)) if error is not None else first.state_reason
     told = f"{first.name} ended as {first.state}" + (f": {why}" if why else "")
     return told if len(runs) == 1 else f"{len(runs)} runs did not succeed; {told}"

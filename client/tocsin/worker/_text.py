@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import traceback
 
+from tocsin._display import render
 from tocsin.worker._secrets import revealed
 
 TRACEBACK_BYTES_MAX = 12 * 1024
@@ -44,12 +45,5 @@ def traceback_of(error: BaseException) -> str:
 
 
 def loggable(text: str) -> str:
-    """Escapes control characters and indents further lines, so the text cannot forge a log line."""
-    lines = text.rstrip("\n").split("\n")
-    return "\n    ".join(
-        line if line.isprintable() else "".join(map(_escaped, line)) for line in lines
-    )
-
-
-def _escaped(char: str) -> str:
-    return char if char.isprintable() else char.encode("unicode_escape").decode()
+    """Renders the text and indents further lines, so that it cannot forge a log line."""
+    return render(text).rstrip("\n").replace("\n", "\n    ")

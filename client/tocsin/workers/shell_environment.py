@@ -93,7 +93,8 @@ class ShellPolicy:
 
 def environment(context: Context, payload: ShellPayload, base: Mapping[str, str]) -> dict[str, str]:
     """A command's variables: `base`, then the job's, then the attempt's. Later ones win."""
-    env = {**base, "SHELL": payload.shell, **payload.env}
+    # Python buffers output to a pipe, which would leave the log of a hung script empty.
+    env = {"PYTHONUNBUFFERED": "1", **base, "SHELL": payload.shell, **payload.env}
     env.update(
         TOCSIN_RUN=context.run,
         TOCSIN_JOB=context.job,

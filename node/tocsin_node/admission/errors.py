@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from tocsin._display import escape
+
 FAULTS_SHOWN_MAX = 16
+
+printable = escape
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,10 +97,3 @@ def shown(value: object) -> str:
     if isinstance(value, str):
         return ascii(value if len(value) <= 64 else value[:61] + "...")
     return str(value)[:64]
-
-
-def printable(text: str) -> str:
-    """A text with what acts on a terminal, or begins a new line of a log, spelled out."""
-    if text.isprintable():
-        return text
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

@@ -267,8 +267,8 @@ async def _print_runs(settings: Settings, revision: int) -> None:
                 if run.state is not RunState.PENDING:
                     print_change(settings, run)
                 if run.state not in (RunState.PENDING, RunState.LEASED):
-                    for line in _last_output(run).splitlines()[-OUTPUT_LINES:]:
-                        click.echo(f"    {_output.safe(line)}")
+                    for line in _output.lines_of(_last_output(run))[-OUTPUT_LINES:]:
+                        click.echo(f"    {line}")
 
 
 def _last_output(run: Run) -> str:

@@ -71,6 +71,7 @@ class Step:
         kind: version, clock-change, exclusion, decision, term, run, grant, attempt, refused, end,
             wait, none.
         token: fencing token, for what concerns a lease.
+        error: an attempt's stored error message. The API appends a summary of it to `text`.
     """
 
     kind: str
@@ -78,6 +79,7 @@ class Step:
     index: int = 0
     time_ms: int | None = None
     token: int = 0
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -387,10 +389,10 @@ def _attempt_steps(attempt: Attempt) -> Iterator[Step]:
     text = f"granted to worker {attempt.worker_id} as attempt {attempt.number}"
     yield Step("grant", text, token, attempt.start_time_ms, token)
     text = f"attempt {attempt.number} {_ATTEMPT_WORDS[attempt.outcome]}"
-    if attempt.error_kind or attempt.error_message:
-        first_line = attempt.error_message.partition("\n")[0][:200]
-        text += f": {': '.join(filter(None, (attempt.error_kind, first_line)))}"
-    yield Step("attempt", text, attempt.end_index, attempt.end_time_ms, token)
+    if attempt.error_kind:
+        text += f": {attempt.error_kind}"
+    error = attempt.error_message
+    yield Step("attempt", text, attempt.end_index, attempt.end_time_ms, token, error)
 
 
 def _end_step(run: Run) -> Step:

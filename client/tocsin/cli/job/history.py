@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._display import summary
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
@@ -223,7 +224,7 @@ def _story_of(run: Run) -> Explanation:
         if attempt.end_time is not None:
             text = f"attempt {attempt.number} ended: {attempt.outcome}"
             if attempt.error is not None:
-                text += f", {str(attempt.error).partition(chr(10))[0][:200]}"
+                text += f", {summary(str(attempt.error))}"
             steps.append(_step("attempt", text, time=attempt.end_time, token=token))
     if run.refused_report_count:
         text = f"reports refused because their lease had ended: {run.refused_report_count}"

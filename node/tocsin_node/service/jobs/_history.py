@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
+from tocsin._display import summary
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Parent, Violations
 from tocsin_node.admission.enums import to_proto
@@ -138,8 +139,9 @@ def explanation(story: Story) -> job_pb2.Explanation:
         proto.outcome = _convert.OUTCOME[story.outcome]
     _convert.put_time(proto.time, story.time_ms)
     for step in story.steps:
+        text = f"{step.text}: {summary(step.error)}" if step.error else step.text
         item = proto.steps.add(
-            kind=step.kind, text=step.text, log_index=step.index, fencing_token=step.token
+            kind=step.kind, text=text, log_index=step.index, fencing_token=step.token
         )
         _convert.put_time(item.time, step.time_ms)
     return proto

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
 
+from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
 from tocsin_node.core.store.state import State
@@ -99,7 +100,7 @@ class Summary:
             attempt = run.attempts[-1]
             kind = attempt.error_kind or attempt.outcome.lower()
             if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
-                message = attempt.error_message.rstrip().rpartition("\n")[2][:MESSAGE_CHARS]
+                message = last_line(attempt.error_message, MESSAGE_CHARS)
         key = kind, _NUMBERS.sub("0", message)
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
             self._groups[key] = self._response.FailureGroup(error_kind=kind, error_message=message)
