@@ -115,12 +115,17 @@ Global___Member: _TypeAlias = Member  # noqa: Y015
 class ListEndpointsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    INCLUDE_CA_FIELD_NUMBER: _builtins.int
+    include_ca: _builtins.bool
+    """Also return the CA certificates that the node trusts. Default: false."""
     def __init__(
         self,
+        *,
+        include_ca: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_ca", b"include_ca"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -153,8 +158,11 @@ class ListEndpointsResponse(_message.Message):
     API_ADDRESSES_FIELD_NUMBER: _builtins.int
     REMOVED_IDS_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    CA_BUNDLE_FIELD_NUMBER: _builtins.int
     membership_index: _builtins.int
     """Log index of the last membership change; 0 if there has been none."""
+    ca_bundle: _builtins.str
+    """With `include_ca`, the certificates in PEM. Nodes before 0.3.0 leave it empty."""
     @_builtins.property
     def api_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """`host:port` by node id."""
@@ -169,10 +177,11 @@ class ListEndpointsResponse(_message.Message):
         api_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         removed_ids: _abc.Iterable[_builtins.str] | None = ...,
         membership_index: _builtins.int = ...,
+        ca_bundle: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_addresses", b"api_addresses", "membership_index", b"membership_index", "removed_ids", b"removed_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_addresses", b"api_addresses", "ca_bundle", b"ca_bundle", "membership_index", b"membership_index", "removed_ids", b"removed_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

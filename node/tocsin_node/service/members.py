@@ -11,6 +11,8 @@ from tocsin_node.config import ConfigError, parse_node
 from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.raft.engine import Role
 from tocsin_node.replica import Replica
+from tocsin_node.security.certs import only_certificates
+from tocsin_node.security.reloading import NodeCertificates
 from tocsin_node.service.context import CallContext
 
 _ROLES = {
@@ -24,12 +26,16 @@ class MemberMethods:
     """A base class of `ClusterService`."""
 
     _replica: Replica
+    certificates: NodeCertificates | None
 
     async def ListEndpoints(  # noqa: N802
         self, request: cluster_pb2.ListEndpointsRequest, context: CallContext
     ) -> cluster_pb2.ListEndpointsResponse:
-        members = self._replica.engine.members
+        members, ca = self._replica.engine.members, b""
+        if request.include_ca and self.certificates is not None:
+            ca = only_certificates(self.certificates.current.pem.ca)
         return cluster_pb2.ListEndpointsResponse(
+            ca_bundle=ca.decode(),
             api_addresses=members.addresses("api"),
             removed_ids=members.committed.removed,
             membership_index=members.configuration.index,
