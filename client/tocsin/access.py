@@ -61,6 +61,7 @@ class Token:
         status: Output only. `active`, `expired`, `revoked`, or `suspended` after a restore.
         parent_id: Output only. For a login session, the ID of the token that opened it.
         id: The first 16 digits of the hash.
+        reinstate_until_time: Output only. Set while a token that a prune revoked can be reinstated.
     """
 
     sha256: str
@@ -70,6 +71,7 @@ class Token:
     status: str = ""
     parent_id: str = ""
     id: str = field(init=False)
+    reinstate_until_time: datetime | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "id", self.sha256[:16])

@@ -1,5 +1,6 @@
 """Follows the access control page on a real secured node, then restores a backup."""
 
+import contextlib
 import json
 import os
 import re
@@ -106,3 +107,44 @@ def test_a_restore_suspends_tokens_until_they_are_applied_again(sh):
     assert "suspended" in sh("tocsin whoami --credentials red-editor.cred --timeout 50s", 6)
     sh("tocsin access apply -f current.yaml && tocsin whoami --credentials red-editor.cred")
     sh("tocsin whoami --credentials red-worker.cred", 6)
+
+
+def test_a_wrong_prune_is_shown_first_and_can_be_undone(sh):
+    sh("tocsin access onboard red --max-jobs 5 && tocsin access export > current.yaml")
+    (sh.folder / "wrong.yaml").write_text("namespaces: {search: {queues: [search]}}")
+    before = (sh.folder / "current.yaml").read_text()
+    prune = "tocsin access apply -f wrong.yaml --prune"
+
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"n\n")
+    options = {"cwd": sh.folder, "env": sh.env, "stdin": terminal, "stderr": terminal}
+    declined = subprocess.run(prune.split(), timeout=PATIENCE_S, check=False, **options)
+    os.close(terminal)
+    shown = b""
+    with contextlib.suppress(OSError):  # at the end of the output
+        while chunk := os.read(keyboard, 4096):
+            shown += chunk
+    os.close(keyboard)
+    assert declined.returncode != 0
+    assert b"Apply this plan?" in shown
+
+    printed = sh(f"{prune} 2>&1")
+    assert "plan: principal red-worker: removed" in printed
+    assert "tokens revoked: 2" in printed
+    assert "token reactivate" in sh("tocsin whoami --credentials red-worker.cred", 6)
+    assert "--yes" in sh("tocsin token reactivate red-worker", 2)
+    sh("tocsin token reactivate red-worker --yes && tocsin token reactivate red-worker")
+    assert "worker:red" in sh("tocsin whoami --credentials red-worker.cred")
+
+    printed = sh("tocsin access apply -f current.yaml 2>&1")
+    assert re.findall(r"of (\S+) stays revoked; --reinstate", printed) == ["red-editor"]
+    sh("tocsin access apply -f current.yaml --reinstate --prune")
+    assert sh("tocsin access export") == before
+
+
+def test_sharing_a_queue_prints_a_plan_once(sh):
+    assert "plan:" not in sh("tocsin access grant ops --queue backup 2>&1")
+    printed = sh("tocsin access onboard backup 2>&1")
+    assert "plan: namespace backup: queues backup" in printed
+    assert "queue backup will be shared by the namespaces backup, ops" in printed
+    assert "plan:" not in sh("tocsin access grant ops --queue backup --max-jobs 5 2>&1")

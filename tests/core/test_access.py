@@ -67,7 +67,7 @@ def test_sessions_are_bounded_and_never_outlive_their_parent():
     assert list(m.state.access.tokens) == [TOKEN.id]
 
 
-def test_pruning_revokes_tokens_for_good():
+def test_pruning_revokes_tokens_for_good_below_schema_6():
     m = secured()
     m.done(c.ApplyAccess(m.request(), (Principal("bob"),), prune=True))
     assert list(m.state.access.principals) == ["bob"]
@@ -174,3 +174,50 @@ def test_a_replacement_reports_what_it_removes():
         "removed: queue q, fence prefix s3/, max_fences, max_priority",
         "principal bob: roles monitor; removed: backup",
     )
+
+
+def pruned():
+    m, token = secured(), Token("b" * 64, "ann")
+    m.apply(c.UseSchema(6))
+    m.done(c.ApplyAccess(m.request(), (Principal("ann"),), tokens=(token,), merge=True))
+    m.done(c.ApplyAccess(m.request(), (Principal("bob"),), prune=True))
+    return m, token
+
+
+def reinstate(m, token):
+    command = c.ApplyAccess(m.request(), (Principal("ann"),), (), (token,), True, reinstate=True)
+    assert c.schema_needed(command) == 6
+    return m.done(command)
+
+
+def test_a_pruned_token_is_reinstated_with_its_roles_after_a_snapshot():
+    m, token = pruned()
+    m.now_ms += 24 * 3_600_000 - 1_000
+    m.state = restore(snapshot(m.state))
+    assert reinstate(m, token) == ("principal ann: roles admin", f"token {token.id} of ann: valid")
+    assert m.state.access.tokens[token.id] == replace(token, create_time_ms=T0)
+    assert reinstate(m, token) == ()
+
+
+def test_reinstating_keeps_the_roles_of_a_principal_that_exists_again():
+    m, token = pruned()
+    m.done(c.ApplyAccess(m.request(), (Principal("ann", ("monitor",)),), tokens=(token,)))
+    assert m.state.access.tokens[token.id].revoked
+    reinstate(m, token)
+    assert m.state.access.principals["ann"].roles == ("monitor",)
+    assert not m.state.access.tokens[token.id].revoked
+
+
+@pytest.mark.parametrize("end", ["24 hours", "revoked", "pruned again"])
+def test_a_pruned_token_is_not_reinstated_after(end):
+    m, token = pruned()
+    if end == "revoked":
+        m.done(c.RevokeToken(m.request(), token.id))
+    else:
+        m.now_ms += 12 * 3_600_000
+        if end == "pruned again":
+            m.done(c.ApplyAccess(m.request(), (Principal("bob"),), prune=True))
+        m.now_ms += 12 * 3_600_000
+    reinstate(m, token)
+    assert m.state.access.tokens[token.id].revoked
+    assert m.state.access.principals["ann"].roles == ()

@@ -47,6 +47,7 @@ def from_token(proto: access_pb2.Token) -> Token:
         optional_time(proto, "create_time"),
         proto.status,
         proto.parent_id,
+        optional_time(proto, "reinstate_until_time"),
     )
 
 

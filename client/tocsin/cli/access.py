@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import yaml
@@ -16,13 +16,17 @@ from tocsin._specs.access_file import access_document, read_access
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import shown_instant
 from tocsin.access import AccessEvent, AccessPolicy, NamespacePolicy, Principal
-from tocsin.cli import _output
+from tocsin.cli import _output, _plan
 from tocsin.cli._files import BadInput, read_text
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Function, Settings, global_options, pass_settings
-from tocsin.cli.token import expires_option, expiry, issue
+from tocsin.cli.token import expires_option, expiry, issue, show_changes
 from tocsin.client._access import generate_token
+from tocsin.errors import FailedPrecondition
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 LOG_TAIL = 100
 
@@ -92,6 +96,7 @@ def access() -> None:
     metavar="DIR",
     help="Where to write the credential files.  [default: the current directory]",
 )
+@_plan.yes_option
 @global_options
 @pass_settings
 def onboard(
@@ -102,12 +107,13 @@ def onboard(
     queues: tuple[str, ...],
     expires: timedelta | None,
     directory: Path,
+    yes: bool,
     **fields: Any,
 ) -> None:
     """Grant a queue to the namespace TEAM, and write TEAM-editor.cred and TEAM-worker.cred.
 
     The queue is named TEAM unless you pass --queue. Teams that share a queue can run code on each
-    other's workers.
+    other's workers, so the command asks on a terminal if another namespace has the queue.
 
     \b
     Examples:
@@ -123,7 +129,10 @@ def onboard(
         directory / f"{each.name}.cred": generate_token(each.name, expiry(expires))
         for each in principals
     }
-    issue(settings, AccessPolicy(principals, [NamespacePolicy(team, queues, **fields)]), files)
+    policy = AccessPolicy(principals, [NamespacePolicy(team, queues, **fields)])
+    with settings.client() as client:
+        _review(client, policy, yes=yes, merge=True)
+    issue(settings, policy, files)
     _output.note(
         f"Name the team's jobs {team}/NAME. Its jobs and workers need --queue {queues[0]}."
     )
@@ -132,10 +141,13 @@ def onboard(
 @access.command(short_help="Grant queues or fences to a namespace, or set its quotas.")
 @click.argument("namespace")
 @_policy_options
+@_plan.yes_option
 @global_options
 @pass_settings
-def grant(settings: Settings, /, *, namespace: str, **fields: Any) -> None:
+def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) -> None:
     """Add grants to NAMESPACE, or set its quotas. To remove either, use `tocsin access apply`.
+
+    If another namespace has one of the queues, the command prints its plan and asks on a terminal.
 
     \b
     Examples:
@@ -146,7 +158,8 @@ def grant(settings: Settings, /, *, namespace: str, **fields: Any) -> None:
         raise click.UsageError("specify a queue, a fence prefix, a quota or a priority cap")
     with settings.client() as client:
         policy = AccessPolicy(namespaces=[NamespacePolicy(namespace, **fields)])
-        _show_changes(settings, client.apply_access(policy, merge=True))
+        _review(client, policy, yes=yes, merge=True)
+        show_changes(settings, client.apply_access(policy, merge=True))
 
 
 @access.command(short_help="Apply roles, grants and token hashes from a file.")
@@ -154,19 +167,29 @@ def grant(settings: Settings, /, *, namespace: str, **fields: Any) -> None:
 @click.option(
     "--prune", is_flag=True, help="Remove or revoke everything that the file does not list."
 )
+@click.option(
+    "--reinstate",
+    is_flag=True,
+    help="Reinstate listed tokens that a prune revoked within 24 hours.",
+)
 @click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
+@_plan.yes_option
 @global_options
 @pass_settings
-def apply(settings: Settings, /, *, file: str, prune: bool, dry_run: bool) -> None:
+def apply(
+    settings: Settings, /, *, file: str, prune: bool, reinstate: bool, dry_run: bool, yes: bool
+) -> None:
     """Replace the namespace policies and principals in a file, and add its tokens.
 
     A grant, quota or role that a listed namespace or principal omits is removed. The file is
-    applied completely or not at all. A revoked token stays revoked.
+    applied completely or not at all. A revoked token stays revoked, unless --reinstate applies.
+    With --prune, or if a queue becomes shared, the command prints its plan and asks on a terminal.
 
     \b
     Examples:
       tocsin access apply -f access.yaml
       tocsin access apply -f access.yaml --prune --dry-run
+      tocsin access apply -f current.yaml --reinstate
     """
     try:
         policy = read_access(
@@ -175,9 +198,85 @@ def apply(settings: Settings, /, *, file: str, prune: bool, dry_run: bool) -> No
     except SpecError as error:
         raise BadInput(_output.safe(str(error))) from error
     with settings.client() as client:
-        _show_changes(settings, client.apply_access(policy, prune=prune, validate_only=dry_run))
+        stored = _review(client, policy, yes=yes, dry_run=dry_run, prune=prune, reinstate=reinstate)
+        changes = client.apply_access(
+            policy, prune=prune, reinstate=reinstate, validate_only=dry_run
+        )
+    listed = {each.id for each in policy.tokens}
+    for each in stored.tokens:
+        reversible = each.reinstate_until_time is not None
+        if each.id in listed and each.status == "revoked" and not (reinstate and reversible):
+            remedy = "; --reinstate undoes its prune" if reversible else ""
+            _output.note(f"warning: token {each.id} of {each.principal} stays revoked{remedy}")
+    show_changes(settings, changes, dry_run=dry_run)
+
+
+def _review(
+    client: Client,
+    policy: AccessPolicy,
+    *,
+    yes: bool,
+    dry_run: bool = False,
+    merge: bool = False,
+    prune: bool = False,
+    reinstate: bool = False,
+) -> AccessPolicy:
+    """Asks before a prune, or before a queue becomes shared. Returns the stored settings."""
+    stored = client.get_access()
+    warnings = list(_sharing_warnings(stored, policy, merge=merge, prune=prune))
+    if not (prune or warnings):
+        return stored
+    steps = client.apply_access(
+        policy, merge=merge, prune=prune, reinstate=reinstate, validate_only=True
+    )
+    if prune:
+        warnings += _prune_warnings(client, stored, policy)
     if dry_run:
-        _output.note("dry run: nothing was changed")
+        for text in warnings:
+            _output.note(f"warning: {text}")
+    else:
+        _plan.review(steps, yes=yes, warnings=warnings)
+    return stored
+
+
+def _sharing_warnings(
+    stored: AccessPolicy, policy: AccessPolicy, *, merge: bool, prune: bool
+) -> Iterator[str]:
+    before = {each.name: set(each.queues) for each in stored.namespaces}
+    # A pruned namespace has its initial grants.
+    after = {"default": {"default"}} if prune else dict(before)
+    for each in policy.namespaces:
+        after[each.name] = {*each.queues, *(before.get(each.name, ()) if merge else ())}
+    holders: dict[str, list[str]] = {}
+    for name, queues in sorted(after.items()):
+        for queue in queues:
+            holders.setdefault(queue, []).append(name)
+    for queue, names in sorted(holders.items()):
+        if len(names) > 1 and any(queue not in before.get(name, ()) for name in names):
+            yield (
+                f"queue {queue} will be shared by the namespaces {', '.join(names)}: each can run"
+                " code on its workers, and those workers can read the runs of each"
+            )
+
+
+def _prune_warnings(client: Client, stored: AccessPolicy, policy: AccessPolicy) -> Sequence[str]:
+    listed = {each.id for each in policy.tokens}
+    ended = {
+        each.id
+        for each in stored.tokens
+        if each.status in ("active", "suspended") and not each.parent_id and each.id not in listed
+    }
+    if not ended:
+        return []
+    undo = "for 24 hours, tocsin token reactivate --pruned undoes that"
+    try:
+        client.apply_access(AccessPolicy(), reinstate=True, validate_only=True)
+    except FailedPrecondition:
+        undo = "this is permanent, because not every node is upgraded"
+    warnings = [f"tokens revoked: {len(ended)}; their workers exit; {undo}"]
+    if client.whoami().token_id in ended:
+        warnings.append("this revokes the token that you are using")
+    return warnings
 
 
 @access.command(short_help="Print the current settings as an access file.")
@@ -186,7 +285,8 @@ def apply(settings: Settings, /, *, file: str, prune: bool, dry_run: bool) -> No
 def export(settings: Settings, /) -> None:
     """Print all namespace policies, principals and the hashes of active tokens.
 
-    Keep a current copy: after a restore, tokens work again only once it is applied.
+    Suspended tokens are left out. A copy that is newer than a backup brings back later tokens
+    and grants after a restore.
 
     \b
     Examples:
@@ -196,7 +296,10 @@ def export(settings: Settings, /) -> None:
         policy = client.get_access()
     _show_file(settings, policy)
     if suspended := sum(each.status == "suspended" for each in policy.tokens):
-        _output.note(f"left out {suspended} suspended tokens; see tocsin token list -o yaml")
+        _output.note(
+            f"warning: left out {suspended} suspended tokens; run tocsin token reactivate"
+            " --suspended, and export again"
+        )
 
 
 @access.command(short_help="Print the grants that existing jobs lack.")
@@ -253,13 +356,6 @@ def _show_event(settings: Settings, event: AccessEvent) -> None:
         f"{event.action}  {event.target}"
     )
     _output.stream_object(settings, lambda: as_json(event), name=str(event.sequence), line=line)
-
-
-def _show_changes(settings: Settings, changes: Iterable[str]) -> None:
-    text = "\n".join(map(_output.safe, changes)) or "no changes"
-    _output.show_object(
-        settings, lambda: {"changes": changes}, name="", text=lambda: click.echo(text)
-    )
 
 
 def _show_file(settings: Settings, policy: AccessPolicy) -> None:

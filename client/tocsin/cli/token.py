@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -15,19 +15,25 @@ from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
 from tocsin.access import AccessPolicy, Identity, IssuedToken, Principal, Token
-from tocsin.cli import _output
+from tocsin.cli import _output, _plan
 from tocsin.cli._files import BadInput
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._values import DURATION
 from tocsin.client._access import generate_token
-from tocsin.errors import ApiError
+from tocsin.errors import ApiError, FailedPrecondition, NotFound
+
+
+def _status(token: Token) -> str:
+    until = token.reinstate_until_time
+    return f"revoked; reversible until {shown_instant(until)}" if until else token.status
+
 
 _COLUMNS: tuple[Column[Token], ...] = (
     Column("ID", lambda each: each.id),
     Column("PRINCIPAL", lambda each: each.principal),
-    Column("STATUS", lambda each: each.status),
+    Column("STATUS", _status),
     Column("CREATED", lambda each: shown_instant(each.create_time)),
     Column("EXPIRES", lambda each: shown_instant(each.expire_time)),
     Column("SESSION OF", lambda each: each.parent_id or "-", wide=True),
@@ -64,7 +70,7 @@ def whoami(settings: Settings, /) -> None:
 @click.group()
 @global_options
 def token() -> None:
-    """Create, list and revoke tokens. Needs the admin role.
+    """Create, list, revoke and reactivate tokens. Needs the admin role.
 
     \b
     Examples:
@@ -127,18 +133,25 @@ def create(
 @click.option(
     "--all", "everything", is_flag=True, help="Include revoked tokens and login sessions."
 )
+@click.option("--suspended", is_flag=True, help="Only tokens that a restore suspended.")
+@click.option("--pruned", is_flag=True, help="Only tokens that a prune revoked within 24 hours.")
 @global_options
 @pass_settings
-def list_tokens(settings: Settings, /, *, principal: str | None, everything: bool) -> None:
+def list_tokens(
+    settings: Settings, /, *, principal: str | None, everything: bool, suspended: bool, pruned: bool
+) -> None:
     """List all tokens, or those of PRINCIPAL. Root tokens are in the cluster file instead.
 
     \b
     Examples:
       tocsin token list
+      tocsin token list --suspended
     """
     with settings.client() as client:
         found = [each for each in client.get_access().tokens if principal in (None, each.principal)]
-    if not everything:
+    if suspended or pruned:
+        found = _inactive(found, suspended=suspended, pruned=pruned)
+    elif not everything:
         found = [each for each in found if each.status != "revoked" and not each.parent_id]
     found.sort(key=lambda each: (each.principal, each.create_time))
     _output.show_list(
@@ -163,6 +176,106 @@ def revoke(settings: Settings, /, *, token_id: str) -> None:
     _output.show_object(
         settings, lambda: as_json(found), name=found.id, text=lambda: click.echo(line)
     )
+
+
+@token.command(short_help="Make suspended or recently pruned tokens valid again.")
+@click.argument("names", metavar="[ID|PRINCIPAL]...", nargs=-1)
+@click.option("--suspended", is_flag=True, help="Tokens that a restore suspended.")
+@click.option("--pruned", is_flag=True, help="Tokens that a prune revoked within 24 hours.")
+@click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
+@_plan.yes_option
+@global_options
+@pass_settings
+def reactivate(
+    settings: Settings,
+    /,
+    *,
+    names: tuple[str, ...],
+    suspended: bool,
+    pruned: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    """Reactivate tokens that a restore suspended, or that a prune revoked within 24 hours.
+
+    Select them by ID, by principal, or all of one kind. The command prints its plan and asks;
+    without a terminal it needs --yes. A token that tocsin token revoke ended stays revoked.
+    Repeating the command is safe.
+
+    \b
+    Examples:
+      tocsin token reactivate --suspended
+      tocsin token reactivate billing-worker 3f9a1c0e5b7d2486
+      tocsin token reactivate --pruned --dry-run
+    """
+    if not (names or suspended or pruned):
+        raise click.UsageError("specify token IDs or principals, --suspended or --pruned")
+    with settings.client() as client:
+        stored = client.get_access()
+        named = _named(stored.tokens, names) if names else stored.tokens
+        chosen = _inactive(named, suspended=suspended or not pruned, pruned=pruned or not suspended)
+        changes = client.reactivate_tokens(chosen, validate_only=True)
+        warnings = _reactivation_warnings(chosen, stored)
+        if dry_run:
+            for text in warnings:
+                _output.note(f"warning: {text}")
+        else:
+            _plan.review(changes, yes=yes, warnings=warnings, required=True)
+            changes = client.reactivate_tokens(chosen)
+    show_changes(settings, changes, dry_run=dry_run)
+
+
+def _inactive(tokens: Sequence[Token], *, suspended: bool, pruned: bool) -> list[Token]:
+    return [
+        each
+        for each in tokens
+        if (suspended and each.status == "suspended") or (pruned and each.reinstate_until_time)
+    ]
+
+
+def _named(tokens: Sequence[Token], names: Sequence[str]) -> list[Token]:
+    """The tokens with these IDs or principals. Fails if a name has none that can be valid."""
+    found: dict[str, Token] = {}
+    for name in names:
+        own = [t for t in tokens if name in (t.id, t.principal) and not t.parent_id]
+        if not own:  # The name is not repeated, in case it is a secret.
+            message = f"argument {names.index(name) + 1} is no token's ID or principal"
+            raise NotFound(message, reason="TOKEN_NOT_FOUND", hint="see tocsin token list --all")
+        if all(t.status in ("revoked", "expired") and not t.reinstate_until_time for t in own):
+            raise FailedPrecondition(
+                f"token {own[-1].id} of {own[-1].principal} is {own[-1].status} for good",
+                hint="create another with tocsin token create",
+            )
+        found |= {each.id: each for each in own}
+    return list(found.values())
+
+
+def _reactivation_warnings(chosen: Sequence[Token], stored: AccessPolicy) -> list[str]:
+    warnings = []
+    if any(each.status == "suspended" for each in chosen):
+        warnings.append(
+            "revocations and role changes made after the backup are lost; revoke those tokens"
+            " again first, with tocsin token revoke ID"
+        )
+    if len(prunes := {each.reinstate_until_time for each in chosen} - {None}) > 1:
+        warnings.append(
+            f"this undoes {len(prunes)} separate prunes; see tocsin token list --pruned"
+        )
+    if {each.principal for each in chosen} - {each.name for each in stored.principals}:
+        warnings.append(
+            "pruned grants and quotas do not come back; apply your access file, or see tocsin"
+            " access plan"
+        )
+    return warnings
+
+
+def show_changes(settings: Settings, changes: Sequence[str], *, dry_run: bool = False) -> None:
+    text = "\n".join(map(_output.safe, changes)) or "no changes"
+    _output.show_object(
+        settings, lambda: {"changes": changes}, name="", text=lambda: click.echo(text)
+    )
+    if dry_run:
+        _output.note("dry run: nothing was changed")
 
 
 def expiry(lifetime: timedelta | None) -> datetime | None:

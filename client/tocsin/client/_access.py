@@ -23,6 +23,7 @@ from tocsin.errors import FailedPrecondition
 from tocsin.v1 import access_pb2
 
 FOLLOW_INTERVAL_S = 1.0
+TOKENS_PER_REQUEST = 2_500  # with their principals, the most records that a request may have
 
 
 def generate_token(principal: str, expire_time: datetime | None = None) -> IssuedToken:
@@ -53,6 +54,7 @@ class AccessCalls(ServiceCalls):
         *,
         merge: bool = False,
         prune: bool = False,
+        reinstate: bool = False,
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> list[str]:
@@ -63,29 +65,32 @@ class AccessCalls(ServiceCalls):
         Args:
             merge: Add to existing roles and grants instead of replacing them.
             prune: Remove or revoke everything that is not listed.
+            reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours.
 
         Returns:
             A description of each change.
         """
         if any(map(_has_newer_settings, policy.namespaces)):
-            await self._require_newer_settings()
+            await self._require_newer_leader(
+                "supports only the quotas max_jobs and max_pending_runs, and no max_priority"
+            )
+        elif reinstate:
+            await self._require_newer_leader("cannot reinstate tokens")
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
-        request.request_id = request_id or new_request_id()
+        request.reinstate, request.request_id = reinstate, request_id or new_request_id()
         response = await self._pool.call(
             lambda s: s.access.ApplyAccess, request, within=self.timeout
         )
         return list(response.changes)
 
-    async def _require_newer_settings(self) -> None:
-        """Fails if the leader runs a release that would silently ignore them."""
+    async def _require_newer_leader(self, lack: str) -> None:
+        """Fails if the leader runs a release that would silently ignore newer fields."""
         probe = access_pb2.ApplyAccessRequest(validate_only=True, request_id=new_request_id())
         response = await self._pool.call(lambda s: s.access.ApplyAccess, probe, within=self.timeout)
         if response.supported_schema < 6:
             raise FailedPrecondition(
-                "the leader supports only the quotas max_jobs and max_pending_runs, and no "
-                "max_priority; upgrade every node first",
-                reason="SCHEMA_TOO_OLD",
+                f"the leader {lack}; upgrade every node first", reason="SCHEMA_TOO_OLD"
             )
 
     async def get_access(self) -> AccessPolicy:
@@ -146,6 +151,33 @@ class AccessCalls(ServiceCalls):
             lambda s: s.access.RevokeToken, request, within=self.timeout
         )
         return convert.from_token(response.token)
+
+    async def reactivate_tokens(
+        self, tokens: Sequence[Token], *, validate_only: bool = False
+    ) -> list[str]:
+        """Makes tokens valid that a restore suspended, or that a prune revoked within 24 hours.
+
+        Needs the admin role. Other tokens are unchanged, so a repeat is safe. A principal that the
+        prune removed gets its roles back; namespace policies do not come back.
+
+        Args:
+            tokens: Tokens that `get_access` returned. They are applied 2,500 at a time.
+
+        Returns:
+            A description of each change.
+        """
+        wanted = [t for t in tokens if t.status == "suspended" or t.reinstate_until_time]
+        changes: list[str] = []
+        for start in range(0, len(wanted), TOKENS_PER_REQUEST):
+            batch = wanted[start : start + TOKENS_PER_REQUEST]
+            principals = [Principal(name) for name in sorted({each.principal for each in batch})]
+            changes += await self.apply_access(
+                AccessPolicy(principals, tokens=batch),
+                merge=True,
+                reinstate=any(each.reinstate_until_time for each in batch),
+                validate_only=validate_only,
+            )
+        return changes
 
     async def open_session(self) -> IssuedToken:
         """Creates a child of the caller's token. It lasts 12 hours, or until its parent ends."""

@@ -213,6 +213,7 @@ class Client:
     whoami = _blocking(AsyncClient.whoami)
     apply_access = _blocking(AsyncClient.apply_access)
     get_access = _blocking(AsyncClient.get_access)
+    reactivate_tokens = _blocking(AsyncClient.reactivate_tokens)
     plan_access = _blocking(AsyncClient.plan_access)
     create_token = _blocking(AsyncClient.create_token)
     revoke_token = _blocking(AsyncClient.revoke_token)

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16tocsin/v1/access.proto\x12\ttocsin.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"(\n\tPrincipal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\"\xe7\x02\n\x0fNamespacePolicy\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\x12\x16\n\x0e\x66\x65nce_prefixes\x18\x03 \x03(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x18\n\x10max_pending_runs\x18\x05 \x01(\x05\x12\x19\n\x0cmax_priority\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x11max_payload_bytes\x18\x07 \x01(\x03\x12\x1c\n\x14max_checkpoint_bytes\x18\x08 \x01(\x03\x12\x12\n\nmax_fences\x18\t \x01(\x05\x12\x15\n\rmax_calendars\x18\n \x01(\x05\x12\x15\n\rmax_backfills\x18\x0b \x01(\x05\x12\x13\n\x0bmax_watches\x18\x0c \x01(\x05\x12\x19\n\x11max_log_followers\x18\r \x01(\x05\x12\x1b\n\x13max_queued_requests\x18\x0e \x01(\x05\x42\x0f\n\r_max_priority\"\xbb\x01\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06status\x18\x06 \x01(\t\x12\x11\n\tparent_id\x18\x07 \x01(\t\"\xce\x01\n\x0b\x41\x63\x63\x65ssEvent\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x11\n\tlog_index\x18\x02 \x01(\x03\x12(\n\x04time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x10\n\x08token_id\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x16\n\x0e\x61\x64ministrative\x18\x08 \x01(\x08\x12\x13\n\x0b\x66ollows_gap\x18\t \x01(\x08\"\x0f\n\rWhoAmIRequest\"\xc3\x01\n\x0eWhoAmIResponse\x12\'\n\tprincipal\x18\x01 \x01(\x0b\x32\x14.tocsin.v1.Principal\x12\x10\n\x08token_id\x18\x02 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nnamespaces\x18\x04 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12\x15\n\rapplied_index\x18\x05 \x01(\x03\"\xd9\x01\n\x12\x41pplyAccessRequest\x12(\n\nprincipals\x18\x01 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12.\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\r\n\x05merge\x18\x04 \x01(\x08\x12\r\n\x05prune\x18\x05 \x01(\x08\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\"@\n\x13\x41pplyAccessResponse\x12\x0f\n\x07\x63hanges\x18\x01 \x03(\t\x12\x18\n\x10supported_schema\x18\x02 \x01(\x05\":\n\x11ListAccessRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"\xa9\x01\n\x12ListAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12(\n\nprincipals\x18\x02 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\x17\n\x0fnext_page_token\x18\x04 \x01(\t\"\x13\n\x11PlanAccessRequest\"D\n\x12PlanAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\"4\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"6\n\x13RevokeTokenResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"$\n\x12OpenSessionRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\"6\n\x13OpenSessionResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"\x15\n\x13\x43loseSessionRequest\"\x16\n\x14\x43loseSessionResponse\"\x89\x01\n\x17ListAccessEventsRequest\x12\x16\n\x0e\x61\x66ter_sequence\x18\x01 \x01(\x03\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x14\n\x0cnewest_first\x18\x03 \x01(\x08\x12\x1b\n\x13\x61\x64ministrative_only\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"B\n\x18ListAccessEventsResponse\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tocsin.v1.AccessEvent2\xfc\x04\n\rAccessService\x12=\n\x06WhoAmI\x12\x18.tocsin.v1.WhoAmIRequest\x1a\x19.tocsin.v1.WhoAmIResponse\x12L\n\x0b\x41pplyAccess\x12\x1d.tocsin.v1.ApplyAccessRequest\x1a\x1e.tocsin.v1.ApplyAccessResponse\x12I\n\nListAccess\x12\x1c.tocsin.v1.ListAccessRequest\x1a\x1d.tocsin.v1.ListAccessResponse\x12I\n\nPlanAccess\x12\x1c.tocsin.v1.PlanAccessRequest\x1a\x1d.tocsin.v1.PlanAccessResponse\x12L\n\x0bRevokeToken\x12\x1d.tocsin.v1.RevokeTokenRequest\x1a\x1e.tocsin.v1.RevokeTokenResponse\x12L\n\x0bOpenSession\x12\x1d.tocsin.v1.OpenSessionRequest\x1a\x1e.tocsin.v1.OpenSessionResponse\x12O\n\x0c\x43loseSession\x12\x1e.tocsin.v1.CloseSessionRequest\x1a\x1f.tocsin.v1.CloseSessionResponse\x12[\n\x10ListAccessEvents\x12\".tocsin.v1.ListAccessEventsRequest\x1a#.tocsin.v1.ListAccessEventsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16tocsin/v1/access.proto\x12\ttocsin.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"(\n\tPrincipal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\"\xe7\x02\n\x0fNamespacePolicy\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\x12\x16\n\x0e\x66\x65nce_prefixes\x18\x03 \x03(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x18\n\x10max_pending_runs\x18\x05 \x01(\x05\x12\x19\n\x0cmax_priority\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x11max_payload_bytes\x18\x07 \x01(\x03\x12\x1c\n\x14max_checkpoint_bytes\x18\x08 \x01(\x03\x12\x12\n\nmax_fences\x18\t \x01(\x05\x12\x15\n\rmax_calendars\x18\n \x01(\x05\x12\x15\n\rmax_backfills\x18\x0b \x01(\x05\x12\x13\n\x0bmax_watches\x18\x0c \x01(\x05\x12\x19\n\x11max_log_followers\x18\r \x01(\x05\x12\x1b\n\x13max_queued_requests\x18\x0e \x01(\x05\x42\x0f\n\r_max_priority\"\xf5\x01\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06status\x18\x06 \x01(\t\x12\x11\n\tparent_id\x18\x07 \x01(\t\x12\x38\n\x14reinstate_until_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xce\x01\n\x0b\x41\x63\x63\x65ssEvent\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x11\n\tlog_index\x18\x02 \x01(\x03\x12(\n\x04time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x10\n\x08token_id\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x16\n\x0e\x61\x64ministrative\x18\x08 \x01(\x08\x12\x13\n\x0b\x66ollows_gap\x18\t \x01(\x08\"\x0f\n\rWhoAmIRequest\"\xc3\x01\n\x0eWhoAmIResponse\x12\'\n\tprincipal\x18\x01 \x01(\x0b\x32\x14.tocsin.v1.Principal\x12\x10\n\x08token_id\x18\x02 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nnamespaces\x18\x04 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12\x15\n\rapplied_index\x18\x05 \x01(\x03\"\xec\x01\n\x12\x41pplyAccessRequest\x12(\n\nprincipals\x18\x01 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12.\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\r\n\x05merge\x18\x04 \x01(\x08\x12\r\n\x05prune\x18\x05 \x01(\x08\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x11\n\treinstate\x18\x08 \x01(\x08\"@\n\x13\x41pplyAccessResponse\x12\x0f\n\x07\x63hanges\x18\x01 \x03(\t\x12\x18\n\x10supported_schema\x18\x02 \x01(\x05\":\n\x11ListAccessRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"\xa9\x01\n\x12ListAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12(\n\nprincipals\x18\x02 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\x17\n\x0fnext_page_token\x18\x04 \x01(\t\"\x13\n\x11PlanAccessRequest\"D\n\x12PlanAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\"4\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"6\n\x13RevokeTokenResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"$\n\x12OpenSessionRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\"6\n\x13OpenSessionResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"\x15\n\x13\x43loseSessionRequest\"\x16\n\x14\x43loseSessionResponse\"\x89\x01\n\x17ListAccessEventsRequest\x12\x16\n\x0e\x61\x66ter_sequence\x18\x01 \x01(\x03\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x14\n\x0cnewest_first\x18\x03 \x01(\x08\x12\x1b\n\x13\x61\x64ministrative_only\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"B\n\x18ListAccessEventsResponse\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tocsin.v1.AccessEvent2\xfc\x04\n\rAccessService\x12=\n\x06WhoAmI\x12\x18.tocsin.v1.WhoAmIRequest\x1a\x19.tocsin.v1.WhoAmIResponse\x12L\n\x0b\x41pplyAccess\x12\x1d.tocsin.v1.ApplyAccessRequest\x1a\x1e.tocsin.v1.ApplyAccessResponse\x12I\n\nListAccess\x12\x1c.tocsin.v1.ListAccessRequest\x1a\x1d.tocsin.v1.ListAccessResponse\x12I\n\nPlanAccess\x12\x1c.tocsin.v1.PlanAccessRequest\x1a\x1d.tocsin.v1.PlanAccessResponse\x12L\n\x0bRevokeToken\x12\x1d.tocsin.v1.RevokeTokenRequest\x1a\x1e.tocsin.v1.RevokeTokenResponse\x12L\n\x0bOpenSession\x12\x1d.tocsin.v1.OpenSessionRequest\x1a\x1e.tocsin.v1.OpenSessionResponse\x12O\n\x0c\x43loseSession\x12\x1e.tocsin.v1.CloseSessionRequest\x1a\x1f.tocsin.v1.CloseSessionResponse\x12[\n\x10ListAccessEvents\x12\".tocsin.v1.ListAccessEventsRequest\x1a#.tocsin.v1.ListAccessEventsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,41 +37,41 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NAMESPACEPOLICY']._serialized_start=113
   _globals['_NAMESPACEPOLICY']._serialized_end=472
   _globals['_TOKEN']._serialized_start=475
-  _globals['_TOKEN']._serialized_end=662
-  _globals['_ACCESSEVENT']._serialized_start=665
-  _globals['_ACCESSEVENT']._serialized_end=871
-  _globals['_WHOAMIREQUEST']._serialized_start=873
-  _globals['_WHOAMIREQUEST']._serialized_end=888
-  _globals['_WHOAMIRESPONSE']._serialized_start=891
-  _globals['_WHOAMIRESPONSE']._serialized_end=1086
-  _globals['_APPLYACCESSREQUEST']._serialized_start=1089
-  _globals['_APPLYACCESSREQUEST']._serialized_end=1306
-  _globals['_APPLYACCESSRESPONSE']._serialized_start=1308
-  _globals['_APPLYACCESSRESPONSE']._serialized_end=1372
-  _globals['_LISTACCESSREQUEST']._serialized_start=1374
-  _globals['_LISTACCESSREQUEST']._serialized_end=1432
-  _globals['_LISTACCESSRESPONSE']._serialized_start=1435
-  _globals['_LISTACCESSRESPONSE']._serialized_end=1604
-  _globals['_PLANACCESSREQUEST']._serialized_start=1606
-  _globals['_PLANACCESSREQUEST']._serialized_end=1625
-  _globals['_PLANACCESSRESPONSE']._serialized_start=1627
-  _globals['_PLANACCESSRESPONSE']._serialized_end=1695
-  _globals['_REVOKETOKENREQUEST']._serialized_start=1697
-  _globals['_REVOKETOKENREQUEST']._serialized_end=1749
-  _globals['_REVOKETOKENRESPONSE']._serialized_start=1751
-  _globals['_REVOKETOKENRESPONSE']._serialized_end=1805
-  _globals['_OPENSESSIONREQUEST']._serialized_start=1807
-  _globals['_OPENSESSIONREQUEST']._serialized_end=1843
-  _globals['_OPENSESSIONRESPONSE']._serialized_start=1845
-  _globals['_OPENSESSIONRESPONSE']._serialized_end=1899
-  _globals['_CLOSESESSIONREQUEST']._serialized_start=1901
-  _globals['_CLOSESESSIONREQUEST']._serialized_end=1922
-  _globals['_CLOSESESSIONRESPONSE']._serialized_start=1924
-  _globals['_CLOSESESSIONRESPONSE']._serialized_end=1946
-  _globals['_LISTACCESSEVENTSREQUEST']._serialized_start=1949
-  _globals['_LISTACCESSEVENTSREQUEST']._serialized_end=2086
-  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_start=2088
-  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_end=2154
-  _globals['_ACCESSSERVICE']._serialized_start=2157
-  _globals['_ACCESSSERVICE']._serialized_end=2793
+  _globals['_TOKEN']._serialized_end=720
+  _globals['_ACCESSEVENT']._serialized_start=723
+  _globals['_ACCESSEVENT']._serialized_end=929
+  _globals['_WHOAMIREQUEST']._serialized_start=931
+  _globals['_WHOAMIREQUEST']._serialized_end=946
+  _globals['_WHOAMIRESPONSE']._serialized_start=949
+  _globals['_WHOAMIRESPONSE']._serialized_end=1144
+  _globals['_APPLYACCESSREQUEST']._serialized_start=1147
+  _globals['_APPLYACCESSREQUEST']._serialized_end=1383
+  _globals['_APPLYACCESSRESPONSE']._serialized_start=1385
+  _globals['_APPLYACCESSRESPONSE']._serialized_end=1449
+  _globals['_LISTACCESSREQUEST']._serialized_start=1451
+  _globals['_LISTACCESSREQUEST']._serialized_end=1509
+  _globals['_LISTACCESSRESPONSE']._serialized_start=1512
+  _globals['_LISTACCESSRESPONSE']._serialized_end=1681
+  _globals['_PLANACCESSREQUEST']._serialized_start=1683
+  _globals['_PLANACCESSREQUEST']._serialized_end=1702
+  _globals['_PLANACCESSRESPONSE']._serialized_start=1704
+  _globals['_PLANACCESSRESPONSE']._serialized_end=1772
+  _globals['_REVOKETOKENREQUEST']._serialized_start=1774
+  _globals['_REVOKETOKENREQUEST']._serialized_end=1826
+  _globals['_REVOKETOKENRESPONSE']._serialized_start=1828
+  _globals['_REVOKETOKENRESPONSE']._serialized_end=1882
+  _globals['_OPENSESSIONREQUEST']._serialized_start=1884
+  _globals['_OPENSESSIONREQUEST']._serialized_end=1920
+  _globals['_OPENSESSIONRESPONSE']._serialized_start=1922
+  _globals['_OPENSESSIONRESPONSE']._serialized_end=1976
+  _globals['_CLOSESESSIONREQUEST']._serialized_start=1978
+  _globals['_CLOSESESSIONREQUEST']._serialized_end=1999
+  _globals['_CLOSESESSIONRESPONSE']._serialized_start=2001
+  _globals['_CLOSESESSIONRESPONSE']._serialized_end=2023
+  _globals['_LISTACCESSEVENTSREQUEST']._serialized_start=2026
+  _globals['_LISTACCESSEVENTSREQUEST']._serialized_end=2163
+  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_start=2165
+  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_end=2231
+  _globals['_ACCESSSERVICE']._serialized_start=2234
+  _globals['_ACCESSSERVICE']._serialized_end=2870
 # @@protoc_insertion_point(module_scope)

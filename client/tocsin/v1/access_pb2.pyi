@@ -146,6 +146,7 @@ class Token(_message.Message):
     CREATE_TIME_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
     PARENT_ID_FIELD_NUMBER: _builtins.int
+    REINSTATE_UNTIL_TIME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Output only. The first 16 digits of `sha256`."""
     sha256: _builtins.str
@@ -164,6 +165,10 @@ class Token(_message.Message):
     def create_time(self) -> _timestamp_pb2.Timestamp:
         """Output only."""
 
+    @_builtins.property
+    def reinstate_until_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. Set while a token that a prune revoked can be reinstated."""
+
     def __init__(
         self,
         *,
@@ -174,10 +179,11 @@ class Token(_message.Message):
         create_time: _timestamp_pb2.Timestamp | None = ...,
         status: _builtins.str = ...,
         parent_id: _builtins.str = ...,
+        reinstate_until_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "reinstate_until_time", b"reinstate_until_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "id", b"id", "parent_id", b"parent_id", "principal", b"principal", "sha256", b"sha256", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "id", b"id", "parent_id", b"parent_id", "principal", b"principal", "reinstate_until_time", b"reinstate_until_time", "sha256", b"sha256", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -313,6 +319,7 @@ class ApplyAccessRequest(_message.Message):
     PRUNE_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REINSTATE_FIELD_NUMBER: _builtins.int
     merge: _builtins.bool
     """Add to existing roles and grants, and keep quotas that are not set here."""
     prune: _builtins.bool
@@ -321,6 +328,10 @@ class ApplyAccessRequest(_message.Message):
     """Report the changes without making them."""
     request_id: _builtins.str
     """Makes the request safe to retry."""
+    reinstate: _builtins.bool
+    """Reinstate the listed tokens that a prune revoked in the last 24 hours. With `merge`, a principal
+    that no longer exists also gets back the roles that it had then.
+    """
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
         """Each replaces the principal of that name."""
@@ -331,7 +342,9 @@ class ApplyAccessRequest(_message.Message):
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]:
-        """Tokens to add or reactivate; their principals must be listed. A revoked token stays revoked."""
+        """Tokens to add or reactivate; their principals must be listed. A revoked token stays revoked,
+        unless `reinstate` applies to it.
+        """
 
     def __init__(
         self,
@@ -343,10 +356,11 @@ class ApplyAccessRequest(_message.Message):
         prune: _builtins.bool = ...,
         validate_only: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        reinstate: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "reinstate", b"reinstate", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -362,7 +376,7 @@ class ApplyAccessResponse(_message.Message):
     SUPPORTED_SCHEMA_FIELD_NUMBER: _builtins.int
     supported_schema: _builtins.int
     """Set with `validate_only`: the newest log format that the leader knows. Below 6, the leader
-    ignores `max_priority` and all quotas but `max_jobs` and `max_pending_runs`.
+    ignores `reinstate`, `max_priority` and all quotas but `max_jobs` and `max_pending_runs`.
     """
     @_builtins.property
     def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -110,7 +110,7 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RevokeToken(self, request, context):
-        """Permanently revokes a token and its sessions.
+        """Permanently revokes a token and its sessions. It cannot be reinstated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

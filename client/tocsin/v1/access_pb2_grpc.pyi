@@ -46,7 +46,7 @@ class AccessServiceStub:
     PlanAccess: _grpc.UnaryUnaryMultiCallable[_access_pb2.PlanAccessRequest, _access_pb2.PlanAccessResponse]
     """Finds the grants that existing jobs, unfinished runs and fences lack."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
-    """Permanently revokes a token and its sessions."""
+    """Permanently revokes a token and its sessions. It cannot be reinstated."""
     OpenSession: _grpc.UnaryUnaryMultiCallable[_access_pb2.OpenSessionRequest, _access_pb2.OpenSessionResponse]
     """Registers a child of the caller's token. It has the same roles, lasts at most 12 hours and is
     revoked with its parent. A session cannot open another one.
@@ -70,7 +70,7 @@ class AccessServiceAsyncStub(AccessServiceStub):
     PlanAccess: _aio.UnaryUnaryMultiCallable[_access_pb2.PlanAccessRequest, _access_pb2.PlanAccessResponse]  # type: ignore[assignment]
     """Finds the grants that existing jobs, unfinished runs and fences lack."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
-    """Permanently revokes a token and its sessions."""
+    """Permanently revokes a token and its sessions. It cannot be reinstated."""
     OpenSession: _aio.UnaryUnaryMultiCallable[_access_pb2.OpenSessionRequest, _access_pb2.OpenSessionResponse]  # type: ignore[assignment]
     """Registers a child of the caller's token. It has the same roles, lasts at most 12 hours and is
     revoked with its parent. A session cannot open another one.
@@ -121,7 +121,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.RevokeTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.RevokeTokenResponse, _abc.Awaitable[_access_pb2.RevokeTokenResponse]]:
-        """Permanently revokes a token and its sessions."""
+        """Permanently revokes a token and its sessions. It cannot be reinstated."""
 
     @_abc_1.abstractmethod
     def OpenSession(

@@ -51,6 +51,7 @@ class Connection:
         self._welcomed = False  # on the latest stream
         self._alone_since = clock()
         self._warned = False
+        self._suspended = False  # it has been logged since the last session
         self._refusals = 0
         self._left: tuple[float, Failure] | None = None  # when the last stream ended, and how
 
@@ -100,10 +101,14 @@ class Connection:
         """
         if self._welcomed:
             self._alone_since, self._warned, self._refusals = self._clock(), False, 0
-            self._left = (self._clock(), failure)
+            self._left, self._suspended = (self._clock(), failure), False
             # A leader was found: waits grow anew, so that leaders who follow each other closely
             # are found as fast as one alone.
             self._retry.succeeded()
+        elif failure.reason == "TOKEN_SUSPENDED":
+            if not self._suspended:
+                log.warning("waiting: %s", failure.message)
+            self._suspended = self._warned = True
         elif self._clock() - self._alone_since > LONELY_AFTER and not self._warned:
             self._warned = True
             asked = ", ".join(self._pool.nodes.values())

@@ -28,6 +28,10 @@ class Token(Record, frozen=True):
     parent: str = ""  # for a login session, the id of the token that opened it
     revoked: bool = False
     suspended: bool = False  # by a restore, until it is applied again
+    # Set if a prune revoked it: the end of the time in which it can be reinstated, and the roles
+    # that its principal had, in case the prune removed the principal too.
+    reinstate_until_ms: Annotated[int, Since(6)] = 0
+    pruned_roles: Annotated[tuple[str, ...], Since(6)] = ()
 
     @property
     def id(self) -> str:
@@ -40,6 +44,9 @@ class Token(Record, frozen=True):
         if 0 < self.expire_time_ms <= now_ms:
             return "expired"
         return "suspended" if self.suspended else "active"
+
+    def can_be_reinstated(self, now_ms: int) -> bool:
+        return now_ms < self.reinstate_until_ms and not 0 < self.expire_time_ms <= now_ms
 
 
 class NamespacePolicy(Record, frozen=True):

@@ -561,6 +561,7 @@ class ApplyAccess(Command, frozen=True, tag=61):
     tokens: tuple[Token, ...] = ()
     merge: bool = False  # add to existing roles and grants instead
     prune: bool = False  # remove or revoke everything that is not listed
+    reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
 
 
 class RevokeToken(Command, frozen=True, tag=62):

@@ -112,6 +112,7 @@ ANSWERS: Mapping[str, Answer] = {
     "UNAUTHENTICATED": Answer(code_pb2.UNAUTHENTICATED, _nothing),
     "PERMISSION_DENIED": Answer(code_pb2.PERMISSION_DENIED, _nothing),
     "ACCESS_CHANGED": Answer(code_pb2.UNAVAILABLE, _nothing),
+    "TOKEN_SUSPENDED": Answer(code_pb2.UNAVAILABLE, _retry_after(OVERLOAD_RETRY_MS)),
     "AUTH_NOT_CONFIGURED": Answer(code_pb2.UNAVAILABLE, _nothing),
     "AUTH_DISABLED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TOKEN_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Token")),

@@ -20,6 +20,7 @@ SESSION_MS = DAY_MS // 2
 SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
 RECORDS_MAX = 50_000  # each of principals, namespaces and tokens
 EXPIRED_KEPT_MS = 30 * DAY_MS
+REINSTATE_WITHIN_MS = DAY_MS
 
 
 class Change(NamedTuple):
@@ -78,7 +79,7 @@ def plan(state: State, command: ApplyAccess) -> list[Change]:
     """What the command would change."""
     return [
         *_namespace_changes(state.access, command),
-        *_principal_changes(state.access, command),
+        *_principal_changes(state, command),
         *_token_changes(state, command),
     ]
 
@@ -135,11 +136,16 @@ def _removal_note(removed: list[str]) -> str:
     return f"; removed: {_listed(removed)}" if removed else ""
 
 
-def _principal_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
+def _principal_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
+    access = state.access
+    reinstated = sorted(_reinstated(state, command), key=lambda each: each.reinstate_until_ms)
+    pruned_roles = {each.principal: each.pruned_roles for each in reinstated}
     for wanted in command.principals:
         old, new = access.principals.get(wanted.name), wanted
         if command.merge and old is not None:
             new = Principal(old.name, _union(old.roles, new.roles))
+        elif command.merge and new.name in pruned_roles:
+            new = Principal(new.name, _union(pruned_roles[new.name], new.roles))
         if new != old:
             removed = [role for role in (old.roles if old else ()) if role not in new.roles]
             text = f"principal {new.name}: roles {_listed(new.roles)}"
@@ -150,9 +156,11 @@ def _principal_changes(access: Access, command: ApplyAccess) -> Iterator[Change]
 
 
 def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
+    reinstated = {each.id for each in _reinstated(state, command)}
     for wanted in command.tokens:
         old = state.access.tokens.get(wanted.id)
-        if (old is not None and old.revoked) or (old is None and _is_stale(state, wanted)):
+        stays_revoked = old is not None and old.revoked and old.id not in reinstated
+        if stays_revoked or (old is None and _is_stale(state, wanted)):
             continue
         new = replace(wanted, create_time_ms=old.create_time_ms if old else state.time_ms)
         if new != old:
@@ -163,17 +171,35 @@ def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
         for token in state.access.tokens.values():
             if token.id not in listed and not token.revoked and not token.parent:
                 text = f"token {token.id} of {token.principal}: revoked"
-                yield Change(text, replace(token, revoked=True))
+                yield Change(text, _pruned(state, token))
+
+
+def _pruned(state: State, token: Token) -> Token:
+    if state.schema < 6:
+        return replace(token, revoked=True)
+    principal = state.access.principals.get(token.principal)
+    return replace(
+        token,
+        revoked=True,
+        reinstate_until_ms=state.time_ms + REINSTATE_WITHIN_MS,
+        pruned_roles=principal.roles if principal else (),
+    )
+
+
+def _reinstated(state: State, command: ApplyAccess) -> list[Token]:
+    """The stored tokens whose revocation the command undoes."""
+    stored = (state.access.tokens.get(each.id) for each in command.tokens if command.reinstate)
+    return [each for each in stored if each is not None and each.can_be_reinstated(state.time_ms)]
 
 
 def revoke_token(state: State, command: RevokeToken) -> Result:
     if (rejected := cannot_revoke(state, command)) is not None:
         return rejected
     token = state.access.tokens[command.name]
-    revoked = replace(token, revoked=True)
+    revoked = replace(token, revoked=True, reinstate_until_ms=0, pruned_roles=())
     state.access.put(revoked)
     _drop_tokens(state, {token.id})
-    return Applied(revoked, repeated=token.revoked)
+    return Applied(revoked, repeated=token == revoked)
 
 
 def cannot_revoke(state: State, command: RevokeToken) -> Rejected | None:

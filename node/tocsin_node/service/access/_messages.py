@@ -136,6 +136,8 @@ def token_proto(token: Token, now_ms: int) -> access_pb2.Token:
     )
     put_time(proto.create_time, token.create_time_ms)
     put_time(proto.expire_time, token.expire_time_ms or None)
+    if token.can_be_reinstated(now_ms):
+        put_time(proto.reinstate_until_time, token.reinstate_until_ms)
     return proto
 
 

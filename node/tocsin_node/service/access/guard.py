@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 
 from tocsin.v1 import access_pb2
 from tocsin_node.admission import RequestError, printable
+from tocsin_node.core.access import TOKEN_ID_LENGTH
 from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
@@ -36,6 +37,7 @@ WORKER_STREAMS_MAX = 2_500  # a fleet shares one principal
 TARGET_LENGTH_MAX = 256
 
 _STATUS = "ClusterService/GetStatus"
+_WORKER_SESSION = "WorkerService/Session"
 _ASK_LEADER = replace(METHODS[PATH_PREFIX + "AccessService/WhoAmI"], route=Route.LEADER)
 
 log = logging.getLogger(__name__)
@@ -100,6 +102,8 @@ class Guard:
                 "this cluster requires a token; set TOCSIN_CREDENTIALS to a credential file",
             )
         caller = self._local_caller(sha256)
+        if method.name == _WORKER_SESSION and not (caller and caller.is_root_token):
+            self._defer_worker(sha256)
         if caller is not None and method.name != _STATUS and not self._trusts(caller):
             caller = await self._ask_leader(context)
         elif caller is None or not method.permission.admits(caller):
@@ -182,6 +186,22 @@ class Guard:
     def _local_caller(self, sha256: str) -> Caller | None:
         return self._verifier.caller(self._replica.state, sha256, self._replica.clock.now_ms())
 
+    def _defer_worker(self, sha256: str) -> None:
+        """After a restore, raises an error that workers of every release retry.
+
+        UNAUTHENTICATED would end them. Stale local state is harmless, as they also try other nodes.
+        """
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        if self._awaits_incarnation():
+            raise RequestError("LEADER_NOT_READY", "the restored cluster is not ready yet; retry")
+        token = state.access.tokens.get(sha256[:TOKEN_ID_LENGTH])
+        if token is not None and token.sha256 == sha256 and token.status(now_ms) == "suspended":
+            raise RequestError("TOKEN_SUSPENDED", invalid_token(state, sha256, now_ms).message)
+
+    def _awaits_incarnation(self) -> bool:
+        """After a restore, tokens are suspended only when the new incarnation begins."""
+        return self._replica.engine.cluster_incarnation not in ("", self._replica.state.incarnation)
+
     def _trusts(self, caller: Caller) -> bool:
         """Whether the local state is recent enough to vouch for a caller."""
         if caller.is_root_token:
@@ -195,8 +215,7 @@ class Guard:
         in_touch = (
             leadership.leader_id is not None
             and state.term >= leadership.term
-            # After a restore, tokens are suspended only when the new incarnation begins.
-            and self._replica.engine.cluster_incarnation in ("", state.incarnation)
+            and not self._awaits_incarnation()
         )
         if in_touch:
             self._touch_ms = self._replica.clock.elapsed_ms()

@@ -53,17 +53,19 @@ class AccessService(ServiceBase):
     ) -> access_pb2.ApplyAccessResponse:
         faults = Violations()
         body = (*_messages.read_policy(request, faults), request.merge, request.prune)
-        key = self._key(context, "ApplyAccess", request.request_id, faults, *body)
+        # Only when set, so that a retry through an older leader has the same fingerprint.
+        newer = ["reinstate"] if request.reinstate else []
+        key = self._key(context, "ApplyAccess", request.request_id, faults, *body, *newer)
         faults.refuse_if_any()
         if request.tokens:
             _require_auth(context)
-        command = commands.ApplyAccess(key, *body)
+        command = commands.ApplyAccess(key, *body, request.reinstate)
         if not request.validate_only:
             return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
         await self._fresh(False, context)
         if (rejected := rules.cannot_apply(self._replica.state, command)) is not None:
             raise status.of_rejected(rejected)
-        self._require_schema(required_schema(command.namespaces))
+        self._require_schema(required_schema(command))
         changes = [change.text for change in rules.plan(self._replica.state, command)]
         return access_pb2.ApplyAccessResponse(changes=changes, supported_schema=commands.SCHEMA)
 

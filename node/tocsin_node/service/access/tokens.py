@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core.access import ROOT, TOKEN_ID_LENGTH
+from tocsin_node.core.model import utc_text
 from tocsin_node.core.store.state import State
 from tocsin_node.service.access.caller import Caller, Role
 
@@ -47,6 +48,9 @@ def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:
         return RequestError("UNAUTHENTICATED", "the token is not known to this cluster")
     why = {
         "expired": "has expired",
-        "suspended": "was suspended by a restore; an admin must run tocsin access apply",
+        "suspended": "was suspended by a restore; an admin must run tocsin token reactivate",
     }.get(token.status(now_ms), "was revoked")
+    if token.can_be_reinstated(now_ms):
+        until = utc_text(token.reinstate_until_ms)
+        why += f" by a prune; until {until}, an admin can run tocsin token reactivate"
     return RequestError("UNAUTHENTICATED", f"token {token.id} of {token.principal} {why}")
