@@ -32,6 +32,7 @@ _REPEATABLE_REASONS = _LEADERLESS | {
     "SHUTTING_DOWN",
     "SCHEMA_UNCONFIRMED",
     "ACCESS_CHANGED",
+    "TOKEN_SUSPENDED",
     "AUTH_NOT_CONFIGURED",
 }
 # Without a reason the answer is the transport's: it broke, which gRPC calls anything, or the try's
