@@ -16,22 +16,23 @@ from tocsin.errors import ApiError
 from tocsin_node.web import api, logs, pages, sessions
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
-from tocsin_node.web.guards import Guards
+from tocsin_node.web.guards import HEALTH_PATH, Guards
 from tocsin_node.web.pages.frame import Quorum, error_page
 from tocsin_node.web.pages.view import View
+from tocsin_node.web.proxy_tokens import ProxyTokens
 from tocsin_node.web.settings import Settings
 
 
 def create_app(settings: Settings) -> Starlette:
     app = Starlette(
         routes=[
-            Route("/healthz", _health),
+            Route(HEALTH_PATH, _health, methods=["GET", "OPTIONS"]),
             *sessions.ROUTES,
             *logs.ROUTES,
             *api.ROUTES,
             *pages.ROUTES,
         ],
-        middleware=[Middleware(Guards, hosts=settings.hosts)],
+        middleware=[Middleware(Guards, hosts=settings.hosts), Middleware(ProxyTokens)],
         exception_handlers={ApiError: _failed, HTTPException: _failed},
         lifespan=_lifespan,
     )

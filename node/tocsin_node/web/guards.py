@@ -17,6 +17,7 @@ from tocsin_node.web.errors import error_response
 
 BODY_BYTES_MAX = 6 * 1024 * 1024  # the largest gRPC message, in base64
 PAGE_HEADER = "X-Tocsin-Request"
+HEALTH_PATH = "/healthz"
 SAFE_METHODS = ("GET", "HEAD")
 
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
@@ -44,6 +45,8 @@ class Guards:
                 headers = MutableHeaders(scope=message)
                 for name, value in _RESPONSE_HEADERS.items():
                     headers.setdefault(name, value)
+                if "location" in headers:
+                    headers["location"] = _relative(headers["location"], Request(scope))
             await send(message)
 
         refusal = self._refusal(Request(scope)) if scope["type"] == "http" else None
@@ -51,6 +54,8 @@ class Guards:
         await app(scope, receive, send_with_headers)
 
     def _refusal(self, request: Request) -> HTTPException | None:
+        if request.scope["path"] == HEALTH_PATH:
+            return None  # Load balancers send no Host or an IP address, and the reply is constant.
         if not _is_local(request) and _host(request) not in self._hosts:
             return HTTPException(421, "unknown Host; add the name to web.hosts, or pass --host")
         if request.headers.get("origin") not in (None, origin(request)):
@@ -63,7 +68,9 @@ class Guards:
 
 def is_https(request: Request) -> bool:
     """Whether the browser uses TLS. Beyond loopback it must, either to here or to a proxy."""
-    return request.scope["scheme"] == "https" or not _is_local(request)
+    # Anyone may send this header: it only makes the cookie stricter.
+    forwarded = request.headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
+    return "https" in (request.scope["scheme"], forwarded) or not _is_local(request)
 
 
 def origin(request: Request) -> str:
@@ -98,6 +105,12 @@ async def read_object(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> di
     if not isinstance(document, dict):
         raise HTTPException(400, "the request body must be a JSON object")
     return document
+
+
+def _relative(url: str, request: Request) -> str:
+    """Drops this server's scheme and host from a URL, since a proxy's may differ."""
+    path = "/" + url.removeprefix(str(request.base_url))
+    return path if url.startswith(str(request.base_url)) and path[1:2] not in ("/", "\\") else url
 
 
 def _host(request: Request) -> str:

@@ -31,13 +31,21 @@ def token_of(request: Request) -> str:
     """The caller's bearer token or session, not yet verified. Empty without `auth:`."""
     if not request.app.state.settings.secured:
         return ""
-    scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
-    if scheme.lower() == "bearer":
-        return _well_formed(bearer.strip())
-    token = _well_formed(request.cookies.get(_cookie_name(request)))
+    if (bearer := bearer_of(request)) is not None:
+        return _well_formed(bearer)
+    token = _well_formed(cookie_of(request))
     if request.method not in guards.SAFE_METHODS:
         guards.require_own_page(request)
     return token
+
+
+def bearer_of(request: Request) -> str | None:
+    scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
+    return bearer.strip() if scheme.lower() == "bearer" else None
+
+
+def cookie_of(request: Request) -> str | None:
+    return request.cookies.get(_cookie_name(request))
 
 
 async def call(request: Request, message: Message, **options: Any) -> Any:
