@@ -10,6 +10,7 @@ from tests.support.folders import fingerprint
 from tocsin._private_file import write_private
 from tocsin._transport import credentials
 from tocsin.cli import cli
+from tocsin_node.cli import _rotate
 from tocsin_node.security import certs, provision, rotation
 from tocsin_node.security.provision import ProvisionError
 from tocsin_node.security.rotation import NotLoaded, Rotation
@@ -130,3 +131,36 @@ def test_trust_copies_only_the_certificates(prod, monkeypatch, encoding):
     (prod / "all.pem").write_text(text, encoding, newline="\r\n")
     assert CliRunner().invoke(cli, "certs trust all.pem admin.cred").exit_code == 0
     assert credentials.read("admin.cred") == before
+
+
+@pytest.fixture
+def rotate(prod, monkeypatch):
+    monkeypatch.setattr(_rotate, "_members", lambda settings: loaded(prod))
+    return lambda step: CliRunner().invoke(cli, ["certs", "rotate", str(prod), step])
+
+
+def test_restarting_the_steps_after_reissue_keeps_updated_clients_working(prod, rotate):
+    rotate("trust")
+    client_bundle = (prod / "ca.crt").read_bytes()
+    rotate("reissue")
+    files = fingerprint(prod)
+    again = rotate("trust")
+    assert (again.exit_code, again.stdout, fingerprint(prod)) == (0, "", files)
+    assert "warning: a rotation is unfinished" in again.stderr
+    assert again.stderr.endswith(" finish\n")
+    assert [rotate(step).exit_code for step in ("reissue", "finish", "check")] == [0, 0, 0]
+    for member in loaded(prod):
+        assert certs.is_issued_by(member.certificate.encode(), client_bundle)
+
+
+def test_finish_without_a_rotation_reports_that_nothing_was_rotated(rotate):
+    result = rotate("finish")
+    assert (result.exit_code, result.stdout) == (0, "")
+    assert "nothing was rotated" in result.stderr
+    assert "copy" not in result.stderr
+
+
+def test_a_foreign_ca_in_the_bundle_is_not_an_unfinished_rotation(prod, tmp_path):
+    foreign = (init(tmp_path / "other") / "ca.crt").read_text()
+    (prod / "ca.crt").write_text((prod / "ca.crt").read_text() + foreign)
+    assert prod / "ca.crt" in run(prod, "trust", loaded(prod))

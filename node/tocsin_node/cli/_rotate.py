@@ -19,6 +19,10 @@ from tocsin_node.security.rotation import NotLoaded, Rotation
 
 POLL_S = 0.25
 _FOLLOWING = {"trust": "reissue", "reissue": "finish", "finish": "check"}
+_NOTHING_TO_DO = {
+    "trust": "warning: a rotation is unfinished, so no CA was added; finish it first",
+    "finish": "no rotation is in progress, so nothing was rotated",
+}
 
 
 def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
@@ -38,6 +42,11 @@ def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
                 hint = "copy each node's certificate files to its host, then repeat this step"
                 raise FailedPrecondition(str(error), hint=hint) from error
             time.sleep(POLL_S)
+    command = f"tocsin certs rotate {quote(str(folder))}"
+    if not changed and step in _NOTHING_TO_DO:
+        click.echo(_NOTHING_TO_DO[step], err=True)
+        click.echo(f"next: {command} {rotation.next_step() or 'check'}", err=True)
+        return
     for path in changed:
         click.echo(path)
     if step == "check":
@@ -45,10 +54,10 @@ def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
     else:
         click.echo("copy each node's certificate files to its host", err=True)
     if step in ("trust", "finish"):
-        command = f"tocsin certs trust {quote(str(folder / 'ca.crt'))} FILE..."
-        click.echo(f"update all other credential files: {command}", err=True)
+        trust = f"tocsin certs trust {quote(str(folder / 'ca.crt'))} FILE..."
+        click.echo(f"update all other credential files: {trust}", err=True)
     if following := _FOLLOWING.get(step) or rotation.next_step():
-        click.echo(f"next: tocsin certs rotate {quote(str(folder))} {following}", err=True)
+        click.echo(f"next: {command} {following}", err=True)
 
 
 def _members(settings: Settings) -> list[NodeDiagnostics]:

@@ -43,16 +43,18 @@ class Rotation:
         self._nodes = {path.stem: path for path in node_certificates(folder)}
 
     def trust(self, members: Members) -> list[Path]:
-        """Adds a new CA to every bundle."""
+        """Adds a new CA to every bundle, unless `finish` is due: clients would not trust it."""
         self._require(
             members,
             lambda member: _trusted(member) <= self._keys,
             f"trusts a CA that is not in {self._folder / certs.CA_CERT}",
         )
+        if self._is_reissued():
+            return []
         if not self._next_key.exists():
             write_private(self._next_key, certs.new_key(), replace=True)
             sync_folder(self._folder)
-        return self._distribute(certs.with_authority(self._bundle, self._next_key))
+        return _write(self._updates(certs.with_authority(self._bundle, self._next_key)))
 
     def reissue(self, members: Members) -> list[Path]:
         """Gives every node a new key, with a certificate from the new CA."""
@@ -82,7 +84,10 @@ class Rotation:
             lambda member: certs.is_issued_by(member.certificate.encode(), new),
             "still uses a certificate from the old CA",
         )
-        return self._distribute(new)
+        updates = self._updates(new)
+        if all(path.is_file() and path.read_bytes() == text for path, text in updates.items()):
+            return []
+        return _write(updates)
 
     def check(self, members: Members) -> list[Path]:
         """Confirms that every member uses the folder's files."""
@@ -102,6 +107,14 @@ class Rotation:
             return "reissue"
         return "finish" if len(self._keys) > 1 else ""
 
+    def _is_reissued(self) -> bool:
+        """Whether ca.key belongs to a CA that was appended to an older one."""
+        try:
+            own = certs.Authority(self._folder).certificate
+        except certs.CertificateError:
+            return False
+        return self.next_step() == "finish" and self._bundle.endswith(own)
+
     def _require(
         self, members: Members, condition: Callable[[NodeDiagnostics], bool], problem: str
     ) -> None:
@@ -119,7 +132,7 @@ class Rotation:
         if behind := [member.node_id for member in members if not condition(member)]:
             raise NotLoaded("; ".join(f"node {node_id} {problem}" for node_id in behind))
 
-    def _distribute(self, bundle: bytes) -> list[Path]:
+    def _updates(self, bundle: bytes) -> dict[Path, bytes]:
         # The folder's own bundle comes first, so that a repeated step uses the same certificate.
         folders = (self._folder, *(path.parent for path in self._nodes.values()))
         updates = {folder / certs.CA_CERT: bundle for folder in folders}
@@ -127,7 +140,7 @@ class Rotation:
             old = credentials.read(path)
             if certs.key_ids(old.ca.encode()) & self._keys:
                 updates[path] = credentials.dumps(replace(old, ca=bundle.decode())).encode()
-        return _write(updates)
+        return updates
 
 
 def _trusted(member: NodeDiagnostics) -> frozenset[bytes]:
