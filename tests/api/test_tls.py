@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from tests.support.api import config, create, free_address, running, until
+from tests.support.api import DEADLINE_S, config, create, free_address, running, until
 from tocsin import AsyncClient, Unavailable
 from tocsin._transport import credentials
 from tocsin._transport.addresses import split_address
@@ -177,3 +177,36 @@ async def test_a_metrics_port_in_use_is_a_clear_error(tmp_path):
     secured, address = with_remote_metrics(config(tmp_path, secured=True))
     with socket.create_server(split_address(address)), pytest.raises(AddressInUse, match="metrics"):
         await Server(secured, "n1", on_fatal=pytest.fail).start()
+
+
+async def test_the_server_name_of_a_credential_file_is_sent_and_verified(tmp_path):
+    secured, hellos = config(tmp_path, secured=True), []
+
+    async def record(reader, writer):
+        with closing(writer):
+            header = await reader.readexactly(5)
+            hellos.append(await reader.readexactly(int.from_bytes(header[3:])))
+
+    async with (
+        running(secured) as cluster,
+        await asyncio.start_server(record, "127.0.0.1", 0) as proxy,
+    ):
+        path, named = tmp_path / "my.cred", {"server_name": "cron.example"}
+        credentials.write(path, replace(credentials.read(cluster.admin_file), **named))
+        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        async with AsyncClient(address, credentials=path, timeout=DEADLINE_S) as client:
+            asking = asyncio.create_task(client.cluster_status())
+            await until(lambda: hellos)
+            asking.cancel()
+            await asyncio.wait([asking])
+        assert b"cron.example" in hellos[0]
+
+        async with AsyncClient(credentials=path, timeout=DEADLINE_S) as client:
+            with pytest.raises(Unavailable, match="lacks the server name"):
+                await client.cluster_status("n1")
+        certificates = cluster.servers["n1"].certificates
+        old, web = certificates.current, secured.web.model_copy(update={"hosts": ("cron.example",)})
+        provision.renew(secured.certs_dir, days=30, config=replace(secured, web=web))
+        await until(lambda: certificates.current is not old)
+        async with AsyncClient(credentials=path, timeout=DEADLINE_S) as client:
+            assert (await client.cluster_status()).node_id == "n1"

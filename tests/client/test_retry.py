@@ -185,3 +185,19 @@ def test_every_reason_that_is_mapped_leads_to_an_api_error() -> None:
     for reason in errors._BY_REASON:
         assert issubclass(errors.error_class("UNKNOWN", reason), errors.ApiError)
     assert errors.error_class("UNKNOWN", "") is errors.ApiError
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "errors resolving a.example:7102: [field:hostname lookup error:Domain name not found]",
+        "DNS resolution failed for a.example:7102: C-ares status is not ARES_SUCCESS",
+        "empty address list: no results",
+    ],
+)
+def test_a_name_that_does_not_resolve_was_sent_nothing(message):
+    failure = _retry.Failure("n1", "a.example:7102", "UNAVAILABLE", message=message)
+    error = _retry.out_of_time([failure], what="CreateJob", timeout=10, request_id="id")
+    assert not error.may_have_taken_effect
+    assert "taken effect" not in error.hint
+    assert "a.example:7102): its name does not resolve" in error.message

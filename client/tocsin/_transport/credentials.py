@@ -33,6 +33,7 @@ FILE_BYTES_MAX = 1024 * 1024
 
 _HEADER_VALUE = re.compile(r"[!-~]{1,512}")
 _GENERATED_TOKEN = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
+_SERVER_NAME = re.compile(r"[A-Za-z0-9._-]{1,253}")
 _HASH = re.compile(r"sha256:([0-9a-fA-F]{64})")
 
 log = logging.getLogger("tocsin")
@@ -47,6 +48,7 @@ class Credentials:
             is its own id.
         ca: the certificates of the trusted authorities, in PEM.
         web: URLs of the web endpoints.
+        server_name: the TLS name to send to the API and to verify, if not SERVER_NAME.
     """
 
     cluster_id: str
@@ -54,6 +56,7 @@ class Credentials:
     ca: str = field(repr=False)
     token: str = field(repr=False)
     web: tuple[str, ...] = ()
+    server_name: str = ""
 
 
 class CredentialFile:
@@ -118,6 +121,10 @@ def parse_hash(text: object) -> bytes:
     return bytes.fromhex(found[1])
 
 
+def is_server_name(name: object) -> bool:
+    return isinstance(name, str) and _SERVER_NAME.fullmatch(name) is not None
+
+
 def read(path: str | Path) -> Credentials:
     """Reads a credential file. Raises ConfigError."""
     return _parse(_content(Path(path)), Path(path))
@@ -145,6 +152,8 @@ def dumps(credentials: Credentials) -> str:
         "token": credentials.token,
         "ca": credentials.ca,
     }
+    if credentials.server_name:
+        document["server_name"] = credentials.server_name
     return json.dumps(document, indent=2) + "\n"
 
 
@@ -184,8 +193,11 @@ def _parse(content: bytes, path: Path) -> Credentials:
         raise _invalid(path, "web: expected a list of URLs")
     if not _is_bundle(document.get("ca")):
         raise _invalid(path, "ca: expected one or more certificates in PEM")
+    name = document.get("server_name", "")
+    if name != "" and not is_server_name(name):
+        raise _invalid(path, "server_name: expected a host name of at most 253 characters")
     return Credentials(
-        document["cluster_id"], endpoints, document["ca"], document["token"], tuple(web)
+        document["cluster_id"], endpoints, document["ca"], document["token"], tuple(web), name
     )
 
 

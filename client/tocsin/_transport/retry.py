@@ -39,7 +39,9 @@ _REPEATABLE_REASONS = _LEADERLESS | {
 # own time was up.
 _TORN = frozenset({"INTERNAL", "UNKNOWN"})
 _REPEATABLE_CODES = _TORN | {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"}
-_NEVER_SENT = "failed to connect"  # how gRPC words a try that did not leave this machine
+# How gRPC's releases word a try that did not leave this machine.
+_UNRESOLVED = ("errors resolving", "DNS resolution failed", "empty address list")
+_NEVER_SENT = ("failed to connect", *_UNRESOLVED)
 
 
 @dataclass(frozen=True)
@@ -91,6 +93,8 @@ class Failure:
             return "timed out"
         if "Connection refused" in self.message:
             return "connection refused"
+        if self.message.startswith(_UNRESOLVED):
+            return "its name does not resolve"
         return self.message or self.code
 
 
@@ -223,11 +227,14 @@ def _connection_hint(failures: Sequence[Failure]) -> str:
     text = " ".join(failure.message for failure in failures)
     if "CERTIFICATE_VERIFY_FAILED" in text:
         return "check that the credential file has this cluster's CA and no certificate has expired"
+    if "Hostname Verification Check failed" in text or "is not in peer certificate" in text:
+        return "the node's certificate lacks the server name; add it to web.hosts and renew"
     if "WRONG_VERSION_NUMBER" in text:
         return "the node does not use TLS, so connect without a credential file"
     hint = "check that the nodes are up and the addresses are correct"
     if "Socket closed" in text or "reset by peer" in text:
         hint += "; a secured cluster needs a credential file in TOCSIN_CREDENTIALS"
+        hint += ", and a proxy that routes by host name needs `server_name` in that file"
     return hint
 
 

@@ -95,9 +95,10 @@ class Config:
         }
 
     def hosts(self) -> dict[str, list[str]]:
-        """The advertised host names and IP addresses by node id."""
+        """The host names and IP addresses by node id: its advertised ones, and `web.hosts`."""
+        shared = set(self.web.hosts or ())
         return {
-            node.id: sorted({split_address(address)[0] for address in node.advertised.values()})
+            node.id: sorted(shared | {split_address(each)[0] for each in node.advertised.values()})
             for node in self.nodes
         }
 

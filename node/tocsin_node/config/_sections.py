@@ -378,7 +378,7 @@ class WebConfig(Section):
     hosts: Annotated[tuple[str, ...], BeforeValidator(read_host_names)] | None = Field(
         default=None,
         description="Additional host names that browsers use, such as a load balancer's. "
-        "Requires `auth`.",
+        "Requires `auth`. New node certificates include them.",
     )
     cert: str | None = Field(
         default=None,

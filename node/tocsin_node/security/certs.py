@@ -446,7 +446,8 @@ def contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         for context in (listening, calling):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
             context.verify_mode = ssl.CERT_REQUIRED
-            context.verify_flags |= ssl.VERIFY_X509_STRICT
+            # As in gRPC, the bundle may hold an intermediate CA without its root.
+            context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
             context.load_verify_locations(files.ca)
             context.load_cert_chain(files.cert, files.key, password="")  # never prompts
         listening.num_tickets = 0  # Sessions are not resumed: every link proves its identity.

@@ -47,7 +47,7 @@ class Settings:
             listen=node.listen_address("web"),
             cluster_id=config.cluster_id,
             ca=(lambda: certificates.current.pem.ca) if certificates else None,
-            hosts=frozenset((*config.hosts()[node_id], *(web.hosts or ()))),
+            hosts=frozenset(config.hosts()[node_id]),
             tls=node.web_url.startswith("https:"),
             browser_certificate=(
                 (folder / web.cert, folder / (web.key or web.cert)) if web.cert else None

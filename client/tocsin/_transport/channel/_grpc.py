@@ -70,12 +70,12 @@ class Stubs:
         )
 
 
-def open_channel(address: str, ca: bytes | None = None) -> grpc.aio.Channel:
+def open_channel(address: str, ca: bytes | None = None, server_name: str = "") -> grpc.aio.Channel:
     """A channel to a node: TLS verified against the PEM bundle `ca`, or plaintext without one."""
     target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
     if ca is None:
         return grpc.aio.insecure_channel(target, options=CHANNEL_OPTIONS)
-    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", SERVER_NAME))
+    options = (*CHANNEL_OPTIONS, ("grpc.default_authority", server_name or SERVER_NAME))
     return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca), options=options)
 
 

@@ -457,7 +457,9 @@ class Pool:
     def _open(self, address: str) -> grpc.aio.Channel:
         if self._dial_address is not None:
             return self._dial_address(address)
-        return open_channel(address, self._in_use.ca.encode() if self._in_use else None)
+        if self._in_use is None:
+            return open_channel(address)
+        return open_channel(address, self._in_use.ca.encode(), self._in_use.server_name)
 
     def _refresh_credentials(self) -> None:
         """Applies changes to the credential file. Open streams keep their channels."""
@@ -466,7 +468,7 @@ class Pool:
         previous, self._in_use = self._in_use, self.credentials.current()
         if self._in_use is previous:
             return
-        if self._in_use.ca != previous.ca:
+        if (self._in_use.ca, self._in_use.server_name) != (previous.ca, previous.server_name):
             for node in list(self._links):
                 self._retire(node)
         if self._uses_file_endpoints:
