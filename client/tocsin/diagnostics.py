@@ -1,10 +1,49 @@
-"""What one node reports about its own certificates, disk and links."""
+"""What keeps jobs from running, and what one node reports about its own health."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
+
+
+@dataclass(frozen=True, kw_only=True)
+class Stall:
+    """A cause that keeps a job from running until someone acts.
+
+    Attributes:
+        kind: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
+            edit), `upstream_failed` or `upstream_deleted`. Later releases may add kinds.
+        subject: The queue, namespace or upstream job that needs attention.
+        message: A description of the cause.
+        fix: A command or action that removes it.
+        run_count: The waiting runs that it affects. For an edited job, among the first 1,000.
+        runs: The names of up to 5 of them.
+        since_time: When the first of them was due, or when the upstream job failed.
+    """
+
+    kind: str
+    subject: str
+    message: str
+    fix: str = ""
+    run_count: int = 0
+    runs: tuple[str, ...] = ()
+    since_time: datetime | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class StallGroup:
+    """Jobs that are stalled by the same cause.
+
+    Attributes:
+        stall: The cause, with the runs of all the jobs.
+        job_count: 0 for a pause that no run waits for.
+        jobs: The names of up to 5 of them. Empty if the caller may not view them.
+    """
+
+    stall: Stall
+    job_count: int
+    jobs: tuple[str, ...]
 
 
 @dataclass(frozen=True, kw_only=True)

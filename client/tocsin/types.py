@@ -17,6 +17,7 @@ from typing import Any
 from tocsin import _values
 from tocsin._items import items
 from tocsin.calendar import OnExcluded, WideChangeProgress
+from tocsin.diagnostics import Stall
 from tocsin.schedule import Schedule
 
 __all__ = [
@@ -395,6 +396,7 @@ class Job:
         last_dropped_event_time: Output only. When an event was last dropped.
         dead_letter_count: Output only. The number of retained runs that ended as FAILED.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
+        stalls: Output only. What keeps the job from running until someone acts.
         uid: Output only. The log index of the job's creation.
         etag: The log index of its last change. If not 0, `apply_job` fails when the job has
             changed.
@@ -459,6 +461,7 @@ class Job:
     last_dropped_event_time: datetime | None = None
     dead_letter_count: int = 0
     waits_for: str = ""
+    stalls: tuple[Stall, ...] = field(default=(), compare=False)
     uid: int = 0
     etag: int = 0
     paused: bool = False

@@ -118,6 +118,8 @@ Lapse, after the start deadline    | `RUN_NOT_FOUND` | CANCELLED             | `
 AdvanceFence                       | `RUN_NOT_FOUND` | `FENCED`              | =                     | =                     | `FENCED`              | `FENCED`      | `FENCED`      | `FENCED`
 AdvanceFence, stale token          | `RUN_NOT_FOUND` | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`              | `FENCED`      | `FENCED`      | `FENCED`
 RetryRuns                          | `RUN_NOT_FOUND` | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_SUCCEEDED` | PENDING     | PENDING
+MoveRuns                           | =               | =                     | =                     | =                     | =                     | =             | =             | =
+MoveRuns, after a new handler      | =               | =                     | =                     | =                     | PENDING               | =             | =             | =
 SweepRuns, cancelling              | =               | CANCELLED             | cancelling            | =                     | CANCELLED             | =             | =             | =
 SweepRuns, retrying                | =               | =                     | =                     | =                     | =                     | =             | PENDING       | PENDING
 CancelDeleted                      | `JOB_NOT_FOUND` | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND`
@@ -362,6 +364,12 @@ def release_too_often(m: Machine) -> c.Command:
     return c.Release(FIRST, token(m), "")
 
 
+def move_after_edit(m: Machine) -> c.Command:
+    spec = replace(m.state.jobs[NAME].spec, handler="other")
+    m.done(c.UpdateJob(m.request(), NAME, *seen(m), spec, (), plan(m)))
+    return c.MoveRuns(m.request(), (FIRST,))
+
+
 def late_lapse(m: Machine) -> c.Command:
     m.now_ms += DEADLINE_MS + 1
     return c.Lapse(FIRST)
@@ -502,6 +510,8 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "AdvanceFence": lambda m: c.AdvanceFence(FIRST, token(m), "r", 60_000),
     "AdvanceFence, stale token": lambda m: c.AdvanceFence(FIRST, token(m) - 1, "r", 60_000),
     "RetryRuns": lambda m: c.RetryRuns(m.request(), (FIRST,)),
+    "MoveRuns": lambda m: c.MoveRuns(m.request(), (FIRST,)),
+    "MoveRuns, after a new handler": move_after_edit,
     "SweepRuns, cancelling": sweep(retry=False),
     "SweepRuns, retrying": sweep(retry=True),
     "CancelDeleted": lambda m: c.CancelDeleted(NAME, m.state.jobs[NAME].uid, (FIRST,)),

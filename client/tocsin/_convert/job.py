@@ -21,6 +21,7 @@ from tocsin._convert.common import (
     wire_duration,
 )
 from tocsin._convert.run import status_reason
+from tocsin._convert.stalls import from_stall
 from tocsin._items import items
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
@@ -211,6 +212,7 @@ def from_job(message: job_pb2.Job) -> Job:
         last_dropped_event_time=optional_time(message, "last_dropped_event_time"),
         dead_letter_count=message.dead_letter_count,
         waits_for=message.waits_for,
+        stalls=tuple(map(from_stall, message.stalls)),
         exclusions=tuple(message.exclusions),
         on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),
         exclusion_note=message.exclusion_note,

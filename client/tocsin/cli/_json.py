@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from tocsin import access, calendar, types, usage
+from tocsin import access, calendar, diagnostics, types, usage
 from tocsin.schedule import At, Cron, Every
 from tocsin.v1 import (
     access_pb2,
@@ -40,6 +40,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     calendar.CalendarStretch: calendar_pb2.PreviewCalendarResponse.Stretch,
     calendar.CalendarWindow: calendar_pb2.CalendarWindow,
     calendar.WideChangeProgress: calendar_pb2.WideChangeProgress,
+    diagnostics.Stall: job_pb2.Stall,
     types.After: job_pb2.After,
     types.Attempt: run_pb2.Attempt,
     types.AttemptDetails: run_pb2.AttemptDetails,

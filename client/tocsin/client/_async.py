@@ -20,6 +20,7 @@ from tocsin.client._jobs import JobCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._runs import RunCalls
+from tocsin.client._stalls import StallCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._usage import UsageCalls
 from tocsin.client._workers import WorkerCalls
@@ -36,6 +37,7 @@ class AsyncClient(
     CalendarCalls,
     QueueCalls,
     UsageCalls,
+    StallCalls,
     FenceCalls,
     WorkerCalls,
     ClusterCalls,

@@ -203,6 +203,8 @@ class Client:
     list_usage = _blocking(AsyncClient.list_usage)
     get_usage = _blocking(AsyncClient.get_usage)
     list_demand = _blocking(AsyncClient.list_demand)
+    list_stalls = _blocking(AsyncClient.list_stalls)
+    move_runs = _blocking(AsyncClient.move_runs)
     get_demand = _blocking(AsyncClient.get_demand)
 
     # Fences

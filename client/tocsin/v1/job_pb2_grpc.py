@@ -131,6 +131,16 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
                 _registered_method=True)
+        self.ListStalls = channel.unary_unary(
+                '/tocsin.v1.JobService/ListStalls',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
+                _registered_method=True)
+        self.MoveRuns = channel.unary_unary(
+                '/tocsin.v1.JobService/MoveRuns',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
+                _registered_method=True)
 
 
 class JobServiceServicer(object):
@@ -279,6 +289,22 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListStalls(self, request, context):
+        """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+        counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MoveRuns(self, request, context):
+        """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
+        is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_JobServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -376,6 +402,16 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.CancelBackfill,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.SerializeToString,
+            ),
+            'ListStalls': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListStalls,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.SerializeToString,
+            ),
+            'MoveRuns': grpc.unary_unary_rpc_method_handler(
+                    servicer.MoveRuns,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -893,6 +929,60 @@ class JobService(object):
             '/tocsin.v1.JobService/CancelBackfill',
             tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListStalls(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ListStalls',
+            tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MoveRuns(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/MoveRuns',
+            tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
             options,
             channel_credentials,
             insecure,

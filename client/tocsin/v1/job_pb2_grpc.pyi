@@ -88,6 +88,14 @@ class JobServiceStub:
     """Returns the progress of a job's latest backfill."""
     CancelBackfill: _grpc.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]
     """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+    ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
+    """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+    """
+    MoveRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]
+    """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
+    is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+    """
 
 @_typing.type_check_only
 class JobServiceAsyncStub(JobServiceStub):
@@ -149,6 +157,14 @@ class JobServiceAsyncStub(JobServiceStub):
     """Returns the progress of a job's latest backfill."""
     CancelBackfill: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelBackfillRequest, _job_pb2.CancelBackfillResponse]  # type: ignore[assignment]
     """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+    ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
+    """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+    """
+    MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
+    """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
+    is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+    """
 
 class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
@@ -321,5 +337,25 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CancelBackfillResponse, _abc.Awaitable[_job_pb2.CancelBackfillResponse]]:
         """Stops the active backfill and cancels its pending runs. Running attempts continue."""
+
+    @_abc_1.abstractmethod
+    def ListStalls(
+        self,
+        request: _job_pb2.ListStallsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ListStallsResponse, _abc.Awaitable[_job_pb2.ListStallsResponse]]:
+        """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+        counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+        """
+
+    @_abc_1.abstractmethod
+    def MoveRuns(
+        self,
+        request: _job_pb2.MoveRunsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.MoveRunsResponse, _abc.Awaitable[_job_pb2.MoveRunsResponse]]:
+        """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
+        is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
+        """
 
 def add_JobServiceServicer_to_server(servicer: JobServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -261,6 +261,15 @@ class RetryRuns(Command, frozen=True, tag=15):
     current_definition: Annotated[bool, Since(5)] = False
 
 
+class MoveRuns(Command, frozen=True, tag=19):
+    """Restarts waiting runs with their job's definition, if its queue or handler has changed."""
+
+    request: RequestKey
+    names: tuple[str, ...]
+
+    schema: ClassVar[int] = 6
+
+
 class SetGate(Command, frozen=True, tag=16):
     """Sets the limits of a queue or a namespace; leaves alone whether it is paused."""
 
@@ -615,6 +624,7 @@ AnyCommand = (
     | Lapse
     | AdvanceFence
     | RetryRuns
+    | MoveRuns
     | SweepRuns
     | CancelDeleted
     | SettleJob

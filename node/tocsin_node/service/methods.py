@@ -80,6 +80,13 @@ _ROWS = (
     Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method(
+        "JobService/ListStalls",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.per_item(Role.VIEWER, Role.MONITOR),
+    ),
+    Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
     Method("RunService/ListRuns", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
     Method("RunService/ExportRuns", Effect.READ, Route.LEADER, p.viewer(p.of_parent)),

@@ -15,6 +15,7 @@ from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.queues import QueueService
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs import RunService
+from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService
@@ -29,16 +30,22 @@ class Services:
         self.runs = RunService(
             replica, slices, dispatcher, knows_leader=lambda: group.leadership.leader_id is not None
         )
+        self.stalls = Stalls(
+            replica,
+            slices,
+            lambda *route: dispatcher.sessions.serving(*route) if dispatcher.started else None,
+        )
         self.jobs = JobService(
             replica,
             slices,
             group.zones,
             queue,
+            self.stalls,
             proposer=dispatcher,
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,
         )
-        self.overview = OverviewService(replica, slices, self.jobs.names)
+        self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls)
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=dispatcher.workers)
         self.usage = UsageService(replica, slices)
@@ -60,5 +67,6 @@ class Services:
         """Ends trigger streams and watches, which would otherwise delay shutdown."""
         self.jobs.close()
         self.overview.close()
+        self.stalls.close()
         self.usage.close()
         await self.runs.close()

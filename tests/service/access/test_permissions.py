@@ -21,14 +21,14 @@ ALLOWED = {
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",
         ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
-            TriggerJobLater CancelBackfill CancelRuns RetryRuns""",
+            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns""",
         ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("worker:red",): "Session AdvanceFence",
         ROLES[:4]: "GetFence",
         ROLES[1:4]: "LocateLog",
         ROLES[:5]: "ListWorkers ListQueues GetQueue ListDemand",
-        (*ROLES[:3], "monitor"): "ListUsage",
+        (*ROLES[:3], "monitor"): "ListUsage ListStalls",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
@@ -98,7 +98,7 @@ async def test_no_method_accepts_a_name_in_another_namespace(teams):
             job, run = f"{prefix}red", f"{prefix}red/manual-1"
             is_queue = "Queue" in method or method == "ListDemand"
             values = {
-                "name": run if "Run" in method else namespace if is_queue else job,
+                "name": run if method == "GetRun" else namespace if is_queue else job,
                 "names": ["red/a/manual-1", run],
                 "parent": namespace,
                 "job": {"name": job},

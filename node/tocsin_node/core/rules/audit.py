@@ -12,6 +12,7 @@ from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store.state import State
 
 _ADMINISTRATIVE = (commands.ApplyAccess, commands.RevokeToken, commands.RecordAction)
+_ABOUT_RUNS = (commands.CancelRuns, commands.RetryRuns, commands.SweepRuns, commands.MoveRuns)
 
 
 def apply_as(
@@ -54,7 +55,7 @@ def _targets(state: State, command: commands.Command, value: Any) -> Iterable[st
     if isinstance(command, commands.ApplyJobs | commands.CreateJobs):
         jobs: list[Any] = [each.value for each in value if isinstance(each, Applied)]
         return [job.name for job in jobs]
-    if isinstance(command, commands.CancelRuns | commands.RetryRuns | commands.SweepRuns):
+    if isinstance(command, _ABOUT_RUNS):
         return [name for name in command.names if name in state.changed_runs]
     if isinstance(command, commands.SetGate | commands.PauseGate | commands.DeleteGate):
         return [f"{command.kind} {command.name}"]

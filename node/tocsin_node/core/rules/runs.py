@@ -54,6 +54,7 @@ from tocsin_node.core.store.runs import (
     drop_run,
     enter_done,
     enter_leased,
+    enter_pending,
     leave_leased,
     put_run,
     release_version,
@@ -438,6 +439,16 @@ def _requeue(state: State, run: Run, current_definition: bool) -> None:
         again = replace(again, version=job.version, template=job.template)
         release_version(state, run)
     put_run(state, again)
+
+
+def restart(state: State, run: Run) -> None:
+    """Retries a waiting run with its job's current definition, without ending it first."""
+    _close_ranges(state, run)
+    _requeue(state, run, current_definition=True)
+    if run.state is RunState.PENDING:  # `put_run` indexes only a change of state
+        own = state.run_indexes[run.job]
+        LEAVE[run.state](state, own, run)
+        enter_pending(state, own, state.runs[run.name])
 
 
 def anew(state: State, run: Run) -> Run:

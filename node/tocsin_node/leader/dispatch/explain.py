@@ -34,17 +34,22 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     return limits.explain(state, run, now_ms=now_ms)
 
 
+def unserved(queue: str, handler: str, offering: Sequence[Session]) -> str:
+    """Why none of these sessions will take a run, however long it waits; "" if one may."""
+    if not offering:
+        return f"no worker offers handler {handler!r} on queue {queue!r}"
+    if all(session.draining for session in offering):
+        return f"all workers that offer handler {handler!r} on queue {queue!r} are draining"
+    if all(session.draining or session.quiet for session in offering):
+        return f"no worker that offers handler {handler!r} has sent a recent heartbeat"
+    return ""
+
+
 def from_workers(spec: JobSpec, offering: Sequence[Session], *, blocked: bool) -> str:
     """The reason for a run that the state would admit, given the sessions that serve it."""
-    if not offering:
-        return f"no worker offers handler {spec.handler!r} on queue {spec.queue!r}"
+    if why := unserved(spec.queue, spec.handler, offering):
+        return why
     taking = [session for session in offering if not session.draining]
-    if not taking:
-        return (
-            f"all workers that offer handler {spec.handler!r} on queue {spec.queue!r} are draining"
-        )
-    if all(session.quiet for session in taking):
-        return f"no worker that offers handler {spec.handler!r} has sent a recent heartbeat"
     if not any(session.has_room() for session in taking):
         slots = sum(session.slots for session in taking)
         return f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"

@@ -34,6 +34,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._history import audit_page, explanation, local_time
 from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.stalls.service import Stalls
 
 SCAN_NAMES = 1_000  # names taken from the index at a time
 DEPENDANTS_SHOWN = 100
@@ -44,8 +45,11 @@ RANGES_MAX = 10_000
 class JobReads(ServiceBase):
     """The RPCs of JobService that read stored jobs. Keeps the sorted index of job names."""
 
-    def __init__(self, replica: Replica, slices: Slices, waits_for: Callable[[Run], str]) -> None:
+    def __init__(
+        self, replica: Replica, slices: Slices, waits_for: Callable[[Run], str], stalls: Stalls
+    ) -> None:
         super().__init__(replica)
+        self._stalls = stalls
         self._waits_for = waits_for  # why a run waits, from the leader's memory
         self._slices = slices
         self._names = SortedNames(replica.state.jobs)
@@ -84,7 +88,7 @@ class JobReads(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
-        proto = _convert.job(self._replica.state, job)
+        proto = self._stalls.diagnosis(context.caller).show(job)
         reasons = self._oldest_waits_for(name), *capacity.job_notes(self._replica.state, job)
         proto.waits_for = "; ".join(filter(None, reasons))
         dependants = self._replica.state.dependants.get(name, ())
@@ -114,7 +118,8 @@ class JobReads(ServiceBase):
         position = decode_token(request.page_token, *parameters)
         await self._fresh(request.stale_ok, context)
         response = job_pb2.ListJobsResponse()
-        page = Page(size)
+        page, pace = Page(size), self._slices.begin()
+        diagnosis = self._stalls.diagnosis(context.caller)
         first = f"{parent.namespace}/" if parent.namespace else ""
         async for name in self._names_after(position[1] if position else first, context.caller):
             if not parent.holds(name):
@@ -122,12 +127,13 @@ class JobReads(ServiceBase):
             job = self._replica.state.job(name)
             if job is None or not wanted.matches(job, self._replica.state):
                 continue
-            proto = _convert.job(self._replica.state, job)
+            proto = diagnosis.show(job)
             if not page.takes(proto.ByteSize()):
                 before = response.jobs[-1].name
                 response.next_page_token = encode_token((0, before), *parameters)
                 break
             response.jobs.append(proto)
+            await pace.look()
         return response
 
     async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:

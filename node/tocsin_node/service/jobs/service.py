@@ -16,6 +16,7 @@ from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
 from tocsin_node.service.jobs.writes import JobWrites
+from tocsin_node.service.stalls.service import Stalls
 
 
 class JobService:
@@ -27,12 +28,13 @@ class JobService:
         slices: Slices,
         zones: ZoneKeeper,
         queue: CallQueue,
+        stalls: Stalls,
         *,
         proposer: Proposer | None = None,
         waits_for: Callable[[Run], str] = lambda run: "",
         may_plan_zones: Callable[[], bool] = lambda: True,
     ) -> None:
-        writes = JobWrites(replica, zones, may_plan_zones)
+        writes = JobWrites(replica, zones, may_plan_zones, stalls)
         self.CreateJob = writes.CreateJob
         self.UpdateJob = writes.UpdateJob
         self.ApplyJobs = writes.ApplyJobs
@@ -40,13 +42,16 @@ class JobService:
         self.PauseJob = writes.PauseJob
         self.ResumeJob = writes.ResumeJob
 
-        reads = JobReads(replica, slices, waits_for)
+        reads = JobReads(replica, slices, waits_for, stalls)
         self.names = reads.names
         self.GetJob = reads.GetJob
         self.ListJobs = reads.ListJobs
         self.ListOccurrences = reads.ListOccurrences
         self.AuditJobs = reads.AuditJobs
         self.ExplainOccurrence = reads.ExplainOccurrence
+
+        self.ListStalls = stalls.ListStalls
+        self.MoveRuns = stalls.MoveRuns
 
         preview = JobPreview(replica, slices)
         self.PreviewFireTimes = preview.PreviewFireTimes

@@ -36,15 +36,21 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
+from tocsin_node.service.stalls.service import Stalls
 
 
 class JobWrites(ServiceBase):
     """The RPCs of JobService that change job definitions."""
 
     def __init__(
-        self, replica: Replica, zones: ZoneKeeper, may_plan_zones: Callable[[], bool]
+        self,
+        replica: Replica,
+        zones: ZoneKeeper,
+        may_plan_zones: Callable[[], bool],
+        stalls: Stalls,
     ) -> None:
         super().__init__(replica)
+        self._stalls = stalls
         self._zones = zones
         self._may_plan_zones = may_plan_zones
         self._reader = _apply.Reader(replica.config)
@@ -125,9 +131,14 @@ class JobWrites(ServiceBase):
             await self._zones.know([spec], timeout=context.timeout_s())
         changed = await self._change(decide, context, name=name)
         if isinstance(changed, job_pb2.UpdateJobResponse):
-            return changed
-        job = _live(changed, name)
-        return self._updated(job, created=job.uid == job.version, changed=True)
+            response = changed
+        else:
+            job = _live(changed, name)
+            response = self._updated(job, created=job.uid == job.version, changed=True)
+        if (stored := self._replica.state.job(name)) is not None:
+            stalls = self._stalls.diagnosis(context.caller).of(stored, spec)
+            response.job.stalls.extend(stall.to_proto(name) for stall in stalls)
+        return response
 
     async def ApplyJobs(  # noqa: N802
         self, request: job_pb2.ApplyJobsRequest, context: CallContext

@@ -14,7 +14,6 @@ from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
-from tocsin_node.service import _convert
 from tocsin_node.service._filters import job_filter
 from tocsin_node.service._pages import (
     SORTED_AT_ONCE,
@@ -33,6 +32,8 @@ from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
+from tocsin_node.service.stalls.diagnosis import Diagnosis
+from tocsin_node.service.stalls.service import Stalls
 
 NAMES_AT_ONCE = 250
 RECENT_RUNS = 10
@@ -40,8 +41,11 @@ SEARCH_MS = 2_000
 
 
 class OverviewService(ServiceBase):
-    def __init__(self, replica: Replica, slices: Slices, names: Callable[[], SortedNames]) -> None:
+    def __init__(
+        self, replica: Replica, slices: Slices, names: Callable[[], SortedNames], stalls: Stalls
+    ) -> None:
         super().__init__(replica)
+        self._stalls = stalls
         self._slices = slices
         self._names = names
         self._scans = Scans(replica.clock)
@@ -77,6 +81,7 @@ class OverviewService(ServiceBase):
         await self._fresh(request.stale_ok, context)
         state, clock, pace = self._replica.state, self._replica.clock, self._slices.begin()
         response, end_ms = pb.SearchJobsResponse(), clock.elapsed_ms() + SEARCH_MS
+        diagnosis = self._stalls.diagnosis(context.caller)
         few_failed = failing and len(state.failed) <= SORTED_AT_ONCE
         index = SortedNames(state.failed) if few_failed else self._names()
         batches = _batches(index, prefixes, after)
@@ -91,7 +96,7 @@ class OverviewService(ServiceBase):
                     last = response.matches[-1].job.name
                     response.next_page_token = encode_token((0, last), *parameters)
                     return response
-                response.matches.append(_match(state, job, clock.now_ms()))
+                response.matches.append(_match(state, job, diagnosis, clock.now_ms()))
                 await pace.look()
             if batch and clock.elapsed_ms() > end_ms:
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
@@ -175,9 +180,11 @@ def _candidates(state: State, names: list[str], words: list[str], *, failing: bo
     return list(texts)
 
 
-def _match(state: State, job: Job, now_ms: int) -> pb.SearchJobsResponse.Match:
+def _match(
+    state: State, job: Job, diagnosis: Diagnosis, now_ms: int
+) -> pb.SearchJobsResponse.Match:
     match = pb.SearchJobsResponse.Match(failing=last_failure(state, job.name) is not None)
-    proto = _convert.job(state, job)
+    proto = diagnosis.show(job)
     proto.ClearField("payload")
     match.job.CopyFrom(proto)
     for schedule in job.template.schedules:

@@ -1,0 +1,30 @@
+"""Moves waiting runs to the queue and handler that their job has after an edit."""
+
+from __future__ import annotations
+
+from tocsin_node.core.command import MoveRuns
+from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules import runs
+from tocsin_node.core.store.state import State
+
+
+def is_outdated(state: State, name: str) -> bool:
+    """Whether a run waits for a queue or handler that its job no longer has."""
+    if name not in state.waiting:
+        return False
+    run = state.runs[name]
+    job, old = state.job(run.job), run.template
+    return job is not None and (old.queue, old.handler) != (
+        job.template.queue,
+        job.template.handler,
+    )
+
+
+def move_runs(state: State, command: MoveRuns) -> Result:
+    """Returns how many runs were moved. A repeat moves none, so the request is not recorded."""
+    count = 0
+    for name in command.names:
+        if is_outdated(state, name):
+            runs.restart(state, state.runs[name])
+            count += 1
+    return Applied(count)

@@ -1,0 +1,164 @@
+"""Decides why a job is stalled. Job reads, edits, the dashboard and `doctor` all report this.
+
+To add a cause, define its `Kind`, and yield its `Stall` from a method in `Diagnosis.of`. If it can
+affect a job without waiting runs, also return such jobs from `survey.suspects`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import chain, islice
+
+from tocsin.v1 import job_pb2
+from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
+from tocsin_node.core.rules import limits
+from tocsin_node.core.store.access import missing_grant
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch import explain
+from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.service import _convert
+from tocsin_node.service.stalls import kinds
+from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
+
+RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
+UPSTREAM_MAX = 32  # jobs that are examined behind one dependency
+
+Route = tuple[str, str]  # queue, handler
+# The sessions that serve a queue and handler; None on a node that is not the leader.
+Serving = Callable[[str, str], Sequence[Session] | None]
+
+
+@dataclass(slots=True)
+class _Waiting:
+    count: int = 0
+    names: list[str] = field(default_factory=list)
+    since_ms: int | None = None
+
+
+class Diagnosis:
+    """Caches what jobs have in common, so use one for a single response.
+
+    Args:
+        sees: Whether the caller may view a job. Other upstream jobs are not examined.
+    """
+
+    def __init__(
+        self, state: State, now_ms: int, serving: Serving, sees: Callable[[str], bool]
+    ) -> None:
+        self._state, self._now_ms, self._serving, self._sees = state, now_ms, serving, sees
+        self._unserved: dict[Route, str] = {}
+        self._broken: dict[str, Stall | None] = {}
+
+    def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
+        """The stalls of a job, or those it would have after an edit to `proposed`."""
+        spec = proposed or job.template
+        return [*self._of_runs(job, spec), *self._of_upstream(spec)]
+
+    def show(self, job: Job) -> job_pb2.Job:
+        """The job as a message, with its stalls."""
+        proto = _convert.job(self._state, job)
+        for stall in self.of(job):
+            proto.stalls.append(stall.to_proto(job.name))
+        return proto
+
+    def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
+        current = spec.queue, spec.handler
+        routes = self._waiting(job, current)
+        if current not in routes and not (job.paused or job.finished):
+            routes[current] = _Waiting()  # a pause or a missing grant will stop its next run
+        for route, waiting in routes.items():
+            runs = waiting.count, tuple(waiting.names), waiting.since_ms
+            if route == current and (message := self._paused(ScopeKind.NAMESPACE, job.name)):
+                yield Stall(kinds.NAMESPACE_PAUSED, namespace_of(job.name), message, *runs)
+            for kind, message in self._obstacles(job.name, route, has_runs=waiting.count > 0):
+                if route != current:
+                    yield Stall(kinds.STRANDED, route[0], f"stranded by an edit: {message}", *runs)
+                    break
+                yield Stall(kind, route[0], message, *runs)
+
+    def _obstacles(
+        self, job: str, route: Route, *, has_runs: bool
+    ) -> Iterator[tuple[kinds.Kind, str]]:
+        queue = route[0]
+        if self._state.access.withholds(queue, job):
+            yield kinds.NOT_GRANTED, missing_grant(queue, job)
+        elif message := self._paused(ScopeKind.QUEUE, queue):
+            yield kinds.QUEUE_PAUSED, message
+        elif has_runs:
+            if route not in self._unserved:
+                sessions = self._serving(*route)
+                known = sessions is not None
+                self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
+            if message := self._unserved[route]:
+                yield kinds.NO_WORKER, message
+
+    def _paused(self, kind: ScopeKind, name: str) -> str:
+        gates = self._state.gates
+        gate = gates.get((kind, namespace_of(name))) if gates else None
+        return limits.shut_words(gate) if gate is not None and gate.paused else ""
+
+    def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
+        """Groups a job's waiting runs. Runs triggered for later count only once stranded."""
+        state, routes = self._state, dict[Route, _Waiting]()
+        own = state.run_indexes.get(job.name)
+        if own is None or not (own.pending or len(own.active) > own.held):
+            return routes
+        uniform = not own.outdated and current == (job.template.queue, job.template.handler)
+        most = 4 * EXAMPLES if uniform else RUNS_MAX
+        active = own.active if len(own.active) > own.held else ()
+        newest = islice(reversed(own.pending), len(own.pending) > most)
+        for name in chain(islice(active, most), islice(own.pending, most), newest):
+            run = state.runs[name]
+            route, origin = (run.template.queue, run.template.handler), run.origin
+            is_later = origin.is_deferred and origin.due_time_ms > self._now_ms
+            if run.stage.lease is not None or (is_later and route == current):
+                continue
+            if (waiting := routes.get(route)) is None:
+                waiting = routes[route] = _Waiting(since_ms=min(origin.due_time_ms, self._now_ms))
+            waiting.count += 1
+            if len(waiting.names) < EXAMPLES:
+                waiting.names.append(name)
+        if uniform and (count := own.queued(self._now_ms) + len(own.active) - own.held):
+            routes.setdefault(current, _Waiting()).count = count
+        return routes
+
+    def _of_upstream(self, spec: JobSpec) -> Iterator[Stall]:
+        found = dict[Stall, None]()
+        for name, needs_success in _upstream(spec).items():
+            if not self._sees(name):
+                continue
+            if name not in self._broken:
+                self._broken[name] = self._first_broken(name)
+            stall = self._broken[name]
+            if stall is not None and (
+                needs_success or stall.subject != name or stall.kind is kinds.UPSTREAM_DELETED
+            ):
+                found[stall] = None
+        return iter(found)
+
+    def _first_broken(self, name: str) -> Stall | None:
+        """The nearest failed or deleted job: this one, or one that it needs in order to run."""
+        queue, seen = deque([(name, True)]), {name}
+        while queue:
+            name, needs_success = queue.popleft()
+            if (job := self._state.job(name)) is None:
+                return Stall(kinds.UPSTREAM_DELETED, name, f"upstream job {name} was deleted")
+            last = _convert.last_finished(self._state, name)
+            if needs_success and last is not None and last.state is RunState.FAILED:
+                message = f"upstream job {name} failed"
+                return Stall(kinds.UPSTREAM_FAILED, name, message, since_ms=last.end_time_ms)
+            for other, needed in () if job.template.schedules else _upstream(job.template).items():
+                if other not in seen and len(seen) < UPSTREAM_MAX and self._sees(other):
+                    seen.add(other)
+                    queue.append((other, needed))
+        return None
+
+
+def _upstream(spec: JobSpec) -> dict[str, bool]:
+    """The jobs that a job depends on, each with whether only its success starts a run."""
+    found: dict[str, bool] = {}
+    for after in spec.after:
+        found[after.job] = found.get(after.job, True) and after.condition is Condition.SUCCESS
+    return found

@@ -1,0 +1,86 @@
+"""The causes of a stall, and how each is reported."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from tocsin.v1 import job_pb2
+from tocsin_node.service._convert import put_time
+
+EXAMPLES = 5  # names of runs or jobs
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """One cause. Its texts may contain `{subject}`, and `fix` also `{job}`.
+
+    Attributes:
+        summary: The message for a monitor, who may not learn the names of jobs or handlers.
+        about_job: The subject is a job, so only its viewers may see it.
+    """
+
+    name: str
+    summary: str
+    fix: str
+    about_job: bool = False
+
+
+QUEUE_PAUSED = Kind("queue_paused", "queue {subject} is paused", "tocsin queue resume {subject}")
+NAMESPACE_PAUSED = Kind(
+    "namespace_paused", "namespace {subject} is paused", "tocsin namespace resume {subject}"
+)
+NOT_GRANTED = Kind(
+    "not_granted",
+    "queue {subject} is not granted to the namespace of some jobs",
+    "change the job's queue, or ask an admin to grant queue {subject} to its namespace",
+)
+NO_WORKER = Kind(
+    "no_worker",
+    "no worker on queue {subject} offers the handler of some runs",
+    "start a worker that offers the handler on queue {subject}, or correct the job",
+)
+STRANDED = Kind(
+    "stranded",
+    "runs on queue {subject} were stranded by an edit",
+    "tocsin job move-runs {job}",
+)
+UPSTREAM_FAILED = Kind(
+    "upstream_failed",
+    "an upstream job failed",
+    "correct {subject}, then retry its run or trigger it",
+    about_job=True,
+)
+UPSTREAM_DELETED = Kind(
+    "upstream_deleted",
+    "an upstream job was deleted",
+    "create {subject} again, or remove the dependency on it",
+    about_job=True,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Stall:
+    """One cause that holds up one job. Jobs with the same kind and message are reported together.
+
+    Attributes:
+        subject: The queue, namespace or job that needs attention.
+    """
+
+    kind: Kind
+    subject: str
+    message: str
+    run_count: int = 0
+    runs: tuple[str, ...] = ()
+    since_ms: int | None = None
+
+    def to_proto(self, job: str) -> job_pb2.Stall:
+        proto = job_pb2.Stall(
+            kind=self.kind.name,
+            subject=self.subject,
+            message=self.message,
+            fix=self.kind.fix.format(subject=self.subject, job=job),
+            run_count=self.run_count,
+            runs=self.runs,
+        )
+        put_time(proto.since_time, self.since_ms)
+        return proto

@@ -1,0 +1,79 @@
+"""The RPCs of JobService that list stalls and move stranded runs."""
+
+from __future__ import annotations
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core import command as commands
+from tocsin_node.core.rules.moves import is_outdated
+from tocsin_node.replica import Replica
+from tocsin_node.service._pages import Slices
+from tocsin_node.service._sweeps import SLICE_RUNS
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.overview._scans import Scans
+from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
+from tocsin_node.service.stalls.survey import Survey
+
+MOVES_MAX = 2_000  # runs per call
+
+
+class Stalls(ServiceBase):
+    def __init__(self, replica: Replica, slices: Slices, serving: Serving) -> None:
+        super().__init__(replica)
+        self._slices = slices
+        self._serving = serving
+        self._scans = Scans(replica.clock)
+        self.close = self._scans.close
+
+    def diagnosis(self, caller: Caller) -> Diagnosis:
+        replica = self._replica
+        return Diagnosis(replica.state, replica.clock.now_ms(), self._serving, caller.sees)
+
+    async def ListStalls(  # noqa: N802
+        self, request: job_pb2.ListStallsRequest, context: CallContext
+    ) -> job_pb2.ListStallsResponse:
+        faults, caller = Violations(), context.caller
+        namespace = admission.parent(request.parent, "parent", faults, job_allowed=False).namespace
+        faults.refuse_if_any()
+        if namespace and not caller.sees_totals:
+            caller.require(Role.VIEWER, namespace)
+        await self._fresh(request.stale_ok, context)
+
+        async def compute() -> Message:
+            now_ms = self._replica.clock.now_ms()
+            survey = Survey(self._replica.state, now_ms, self._serving, caller, namespace)
+            await self._slices.begin().run(survey.scan())
+            return survey.response()
+
+        key = namespace, caller.roles, request.stale_ok
+        return job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
+
+    async def MoveRuns(  # noqa: N802
+        self, request: job_pb2.MoveRunsRequest, context: CallContext
+    ) -> job_pb2.MoveRunsResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        key = self._key(context, "MoveRuns", request.request_id, faults, name)
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        state = self._replica.state
+        require_job(state, name)
+        self._require_schema(commands.MoveRuns.schema)
+        own, outdated = state.run_indexes.get(name), list[str]()
+        names = [*own.active, *own.pending] if own is not None and own.outdated else []
+        async for part in self._slices.begin().parts(names):
+            outdated += [run for run in part if is_outdated(state, run)]
+            if len(outdated) > MOVES_MAX:
+                break
+        response = job_pb2.MoveRunsResponse(has_more=len(outdated) > MOVES_MAX)
+        del outdated[MOVES_MAX:]
+        for at in range(0, len(outdated), SLICE_RUNS):
+            command = commands.MoveRuns(key, tuple(outdated[at : at + SLICE_RUNS]))
+            response.moved_count += await self._execute(command, context)
+        return response

@@ -1,0 +1,120 @@
+"""Groups the stalls of many jobs by cause, without scanning the jobs that cannot have any."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import nsmallest
+
+from tocsin.v1 import job_pb2
+from tocsin_node.core.model import ScopeKind, namespace_of
+from tocsin_node.core.rules import limits
+from tocsin_node.core.store.state import State
+from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.stalls import kinds
+from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
+from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
+
+GROUPS_SHOWN = 100
+GROUPS_MAX = 5_000  # jobs with further causes are only counted
+
+Group = job_pb2.ListStallsResponse.Group
+
+
+def suspects(state: State) -> Iterator[str | None]:
+    """The jobs that have waiting runs or a broken upstream job, with repeats. None is a pause."""
+    few_wait = len(state.waiting) < len(state.run_indexes)
+    for own in list((state.waiting if few_wait else state.run_indexes).values()):
+        yield own.name if own.pending or own.active else None
+    seen = set[str]()
+    for upstream in list(state.dependants):
+        stack = [upstream] if upstream in state.failed or state.job(upstream) is None else []
+        while stack:
+            for name in list(state.dependants.get(stack.pop(), ())):
+                if name not in seen:
+                    seen.add(name)
+                    stack.append(name)
+                    yield name
+        yield None
+
+
+class Survey:
+    """The stalls of one namespace, or of all. A monitor gets counts without names."""
+
+    def __init__(
+        self, state: State, now_ms: int, serving: Serving, caller: Caller, namespace: str
+    ) -> None:
+        self._state, self._caller, self._namespace = state, caller, namespace
+        self._counts: Callable[[str], bool] = (
+            (lambda name: True) if caller.sees_totals else caller.sees
+        )
+        self._diagnosis = Diagnosis(state, now_ms, serving, self._counts)
+        self._groups: dict[tuple[str, str], Group] = {}
+        self._response = job_pb2.ListStallsResponse()
+        put_time(self._response.scan_time, now_ms)
+
+    def scan(self) -> Iterator[None]:
+        """Yields after each step; the state may change meanwhile."""
+        yield from self._add_pauses()
+        done = set[str]()
+        for name in suspects(self._state):
+            if name is not None and name not in done and self._covers(name):
+                done.add(name)
+                job = self._state.job(name)
+                stalls = self._diagnosis.of(job) if job is not None else []
+                self._response.job_count += bool(stalls)
+                for stall in stalls:
+                    self._add(name, stall)
+            yield
+
+    def response(self) -> job_pb2.ListStallsResponse:
+        def order(group: Group) -> tuple[int, int, str]:
+            return -group.job_count, -group.stall.run_count, group.stall.message
+
+        self._response.groups.extend(nsmallest(GROUPS_SHOWN, self._groups.values(), key=order))
+        return self._response
+
+    def _covers(self, name: str) -> bool:
+        return self._namespace in ("", namespace_of(name)) and self._counts(name)
+
+    def _add_pauses(self) -> Iterator[None]:
+        """A paused queue or namespace is reported even while no run waits for it."""
+        access = self._state.access
+        queues = self._caller.visible_queues(access)
+        if self._namespace and access.enabled:
+            queues = frozenset(access.policy(self._namespace).queues)
+        for gate in list(self._state.gates.values()):
+            if gate.kind is ScopeKind.QUEUE:
+                kind, shown = kinds.QUEUE_PAUSED, queues is None or gate.name in queues
+            else:
+                kind, shown = kinds.NAMESPACE_PAUSED, self._covers(gate.name)
+            if gate.paused and shown:
+                self._group(Stall(kind, gate.name, limits.shut_words(gate)), "")
+            yield
+
+    def _add(self, job: str, stall: Stall) -> None:
+        kind, sees = stall.kind, self._caller.sees
+        named = sees(job) and (not kind.about_job or sees(stall.subject))
+        if not named and kind not in (kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED):
+            subject = "" if kind.about_job else stall.subject
+            stall = Stall(kind, subject, kind.summary.format(subject=subject), stall.run_count)
+        if (group := self._group(stall, job if named else "")) is None:
+            return
+        group.job_count += 1
+        group.stall.run_count += stall.run_count
+        if group.job_count > 1 and "{job}" in kind.fix:
+            group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")
+        since = group.stall.since_time
+        if stall.since_ms and (not since.seconds or stall.since_ms < since.ToMilliseconds()):
+            since.FromMilliseconds(stall.since_ms)
+        if named and len(group.jobs) < EXAMPLES:
+            group.jobs.append(job)
+            group.stall.runs.extend(stall.runs[: EXAMPLES - len(group.stall.runs)])
+
+    def _group(self, stall: Stall, job: str) -> Group | None:
+        key = stall.kind.name, stall.message
+        if key not in self._groups and len(self._groups) < GROUPS_MAX:
+            cause = Stall(stall.kind, stall.subject, stall.message).to_proto(job or "JOB")
+            cause.fix = stall.kind.fix.format(subject=stall.subject or "that job", job=job or "JOB")
+            self._groups[key] = Group(stall=cause)
+        return self._groups.get(key)

@@ -1,0 +1,29 @@
+"""A stall reveals nothing about a namespace that the caller may not view."""
+
+from tocsin import Job
+
+
+async def test_teams_and_monitors_see_only_what_they_may(teams):
+    admin = teams.admin
+    await admin.create_job(Job(name="blue/secret", handler="hidden", queue="blue"))
+    await admin.create_job(Job(name="blue/gone", handler="h", queue="blue"))
+    await admin.create_job(Job(name="red/next", handler="h", queue="red", after=["blue/gone"]))
+    await admin.trigger("blue/secret")
+    await admin.delete_job("blue/gone")
+    assert {group.jobs for group in await admin.list_stalls()} == {("blue/secret",), ("red/next",)}
+
+    monitor = await (await teams.user("monitor")).call("ListStalls")
+    counts = {(group.stall.kind, group.job_count) for group in monitor.groups}
+    assert counts == {("no_worker", 1), ("upstream_deleted", 1)}
+    assert not any(word in str(monitor) for word in ("secret", "hidden", "gone", "next"))
+
+    await admin.pause_queue("blue")
+    red = await teams.user("viewer:red")
+    found = await red.call("ListStalls")
+    assert found.HasField("scan_time")
+    assert (list(found.groups), found.job_count) == ([], 0)
+    assert not (await red.call("GetJob", name="red/next")).job.stalls
+    assert (await red.error("ListStalls", parent="blue")).reason == "PERMISSION_DENIED"
+    both = await teams.user("viewer:red", "viewer:blue")
+    (stall,) = (await both.call("GetJob", name="red/next")).job.stalls
+    assert stall.message == "upstream job blue/gone was deleted"
