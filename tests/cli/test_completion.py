@@ -48,7 +48,10 @@ def test_names_of_every_kind_are_offered(full: FakeClient) -> None:
     assert offered(full, "job", "get", "default/hello") == ["default/hello"]
     assert offered(full, "job", "list", "") == ["default/", "billing/"]
     assert offered(full, "run", "list", "he") == ["hello", "help"]
-    assert offered(full, "run", "get", "billing/") == ["billing/report/20261129T120000Z"]
+    assert offered(full, "run", "get", "billing/") == [
+        "billing/report",
+        "billing/report/20261129T120000Z",
+    ]
     assert offered(full, "queue", "get", "") == ["slow"]
     assert offered(full, "namespace", "pause", "") == ["billing"]
     assert offered(full, "calendar", "get", "") == ["holidays", "billing/closing"]

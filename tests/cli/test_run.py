@@ -368,18 +368,19 @@ def test_a_job_name_means_its_newest_run(tocsin, client, command):
     assert arguments[0] == client.runs[0].name
 
 
-@pytest.mark.parametrize("command", ["cancel", "retry"])
 @pytest.mark.parametrize("job", ["hello", "default/hello"])
 def test_who_names_a_job_is_told_how_to_take_all_of_its_runs(
-    tocsin: Tocsin, client: FakeClient, command: str, job: str
+    tocsin: Tocsin, client: FakeClient, job: str
 ) -> None:
+    command = "cancel"
     result = tocsin("run", command, "default/x/20261129T070000Z", job)
     assert result.exit_code == 2
     assert f"{job} is a job, not a run" in result.stderr
     assert f"tocsin run {command} --filter '*' --job {job}" in result.stderr
-    assert "run name is empty" in tocsin("run", command, "").stderr
-    both = tocsin("run", command, job, "--filter", "state=FAILED")
-    assert "give either run names or --filter" in both.stderr
+    for command in ("cancel", "retry"):
+        assert "run name is empty" in tocsin("run", command, "").stderr
+        both = tocsin("run", command, job, "--filter", "state=FAILED")
+        assert "give either run names or --filter" in both.stderr
     assert client.calls == []
 
 

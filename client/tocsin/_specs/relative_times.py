@@ -26,16 +26,20 @@ class RelativeTime:
     when: timedelta | time
     days_ahead: int | None = None
 
-    def resolve(self, zone: str | None, now: datetime) -> datetime:
-        """The instant in UTC. A time of day is in its own zone, else `zone`, else the machine's."""
+    def resolve(self, zone: str | None, now: datetime, *, backwards: bool = False) -> datetime:
+        """The instant in UTC. A time of day is in its own zone, else `zone`, else the machine's.
+
+        With `backwards`, a time of day without a day means its last occurrence.
+        """
         local = known_zone(zone) if zone else None
         if isinstance(self.when, timedelta):
             return (now + self.when).replace(microsecond=0)
         local = self.when.tzinfo or local
         day = now.astimezone(local).date() + timedelta(days=self.days_ahead or 0)
         found = datetime.combine(day, self.when, local).astimezone(UTC)
-        if self.days_ahead is None and found <= now:
-            return datetime.combine(day + timedelta(days=1), self.when, local).astimezone(UTC)
+        if self.days_ahead is None and (found > now if backwards else found <= now):
+            day += timedelta(days=-1 if backwards else 1)
+            return datetime.combine(day, self.when, local).astimezone(UTC)
         return found
 
 
@@ -59,11 +63,13 @@ def parse_time(text: str) -> datetime | RelativeTime:
     return RelativeTime(found.replace(tzinfo=found.tzinfo or zone), _DAYS_AHEAD.get(day))
 
 
-def resolve_time(value: datetime | RelativeTime, zone: str | None, *, option: str) -> datetime:
+def resolve_time(
+    value: datetime | RelativeTime, zone: str | None, *, option: str, backwards: bool = False
+) -> datetime:
     """Like `in_zone`, for a result of `parse_time`."""
     if isinstance(value, datetime):
         return in_zone(value, zone, option=option)
     try:
-        return value.resolve(zone, datetime.now(UTC))
+        return value.resolve(zone, datetime.now(UTC), backwards=backwards)
     except OverflowError:
         raise SpecError(f"{option} is too far in the future") from None

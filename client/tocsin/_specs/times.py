@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import math
 import re
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 
 from tocsin._specs.errors import SpecError
 
@@ -37,6 +37,17 @@ def parse_instant(text: str, zone: tzinfo | None = None) -> datetime:
     if found.tzinfo and named and found.utcoffset() != named.utcoffset(found.replace(tzinfo=None)):
         raise SpecError(f"the offset and the zone of {text!r} disagree: keep one")
     return found if found.tzinfo else found.replace(tzinfo=named or zone)
+
+
+def parse_end_of_day(text: str) -> datetime:
+    """The last millisecond of a date, in UTC unless a zone name follows it."""
+    rest, zone = split_zone(text)
+    try:
+        day = date.fromisoformat(iso_date(rest))
+        end = datetime.combine(day + timedelta(days=1), time(), zone or UTC).astimezone(UTC)
+    except (ValueError, OverflowError):
+        raise SpecError(f"{text!r} is not a date: write it like 2026-11-29") from None
+    return end - timedelta(milliseconds=1)
 
 
 def split_zone(text: str) -> tuple[str, tzinfo | None]:

@@ -13,8 +13,9 @@ from typing import Any, Never
 
 import click
 
+from tocsin.cli import _arguments
 from tocsin.cli._lazy import LazyGroup
-from tocsin.cli._options import global_options
+from tocsin.cli._options import Settings, global_options
 
 EXIT_CODES = {
     0: "Success.",
@@ -31,6 +32,8 @@ EXIT_CODES = {
     12: "The wait timed out.",
     130: "Interrupted by Ctrl-C.",
 }
+
+_ARGUMENTS = "tocsin.arguments"  # in `Context.meta`
 
 _COMMANDS = {
     "dev": ("tocsin_node.cli.dev", "Run a local node with workers and the dashboard."),
@@ -68,6 +71,23 @@ class _Root(LazyGroup):
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not ctx.resilient_parsing:  # not during completion
+            _arguments.check(ctx, args)
+        ctx.meta[_ARGUMENTS] = tuple(args)
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except (click.ClickException, click.exceptions.Exit, click.exceptions.Abort):
+            raise
+        except Exception as error:
+            from tocsin.cli._suggest import add_hint  # noqa: PLC0415 - imports the client
+
+            add_hint(ctx.ensure_object(Settings), error, ctx.meta[_ARGUMENTS])
+            raise
+
     def main(  # type: ignore[override]  # always ends the process, as click's own main does
         self,
         args: Sequence[str] | None = None,
@@ -93,7 +113,8 @@ def cli() -> None:
 
     Commands find the cluster from --config or --endpoints, then $TOCSIN_ENDPOINTS, then the
     credential file (--credentials or $TOCSIN_CREDENTIALS), then `tocsin dev` in this directory,
-    then ./cluster.yaml. The options below work before or after the command name.
+    then ./cluster.yaml. The options below work before or after the command name. If an option
+    that takes one value is repeated, the last value is used with a warning; --prune refuses it.
 
     \b
     Examples:

@@ -76,6 +76,11 @@ def _runs(client: Client, incomplete: str) -> Iterator[str]:
     yield from (run.name for run in client.list_runs(parent, stale_ok=True))
 
 
+def _jobs_and_runs(client: Client, incomplete: str) -> Iterator[str]:
+    yield from islice(_jobs(client, incomplete), LOOKED_AT_MAX // 2)
+    yield from _runs(client, incomplete)
+
+
 def _queues(client: Client, incomplete: str) -> Iterator[str]:
     yield from (queue.name for queue in client.list_queues(stale_ok=True))
 
@@ -109,6 +114,7 @@ def _nodes(client: Client, incomplete: str) -> Iterator[str]:
 jobs = _completer(_jobs)
 namespaces = _completer(_namespaces)
 runs = _completer(_runs)
+jobs_and_runs = _completer(_jobs_and_runs)
 queues = _completer(_queues)
 limited_namespaces = _completer(_limited_namespaces)
 calendars = _completer(_calendars)

@@ -66,6 +66,8 @@ def explained(error: Exception) -> tuple[str, str, int]:
         if isinstance(error, errors.AlreadyExists):
             message = message.partition("; ")[0]  # the rest says what the hint says, to programs
         hint = _HINTS_BY_REASON.get(error.reason) or error.hint or _first(_HINTS, error, "")
+        if error.hint and error.hint.startswith("did you mean"):
+            hint = error.hint
         if error.reason == "QUOTA_EXCEEDED" and "limit" in error.metadata:
             hint = error.hint or _FULL_LIMIT_HINT
         return _one_line(message), _one_line(hint), _first(_EXIT_CODES, error, 1)

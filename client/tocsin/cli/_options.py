@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -10,10 +11,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from tocsin._specs.times import show_local
-from tocsin.cli._values import BOUND, DURATION
+from tocsin.cli._values import BOUND, DURATION, END_OF_DAY
 
 if TYPE_CHECKING:
-    from datetime import timedelta
+    from datetime import datetime, timedelta
 
     from tocsin.client import Client
 
@@ -168,12 +169,27 @@ def filter_option(noun: str, example: str) -> Callable[[Function], Function]:
     return click.option("--filter", "filter_", default="", metavar="TERMS", help=text)
 
 
-def range_options(from_help: str) -> Callable[[Function], Function]:
-    """--from and --to, for a range of occurrences."""
-    to_help = "End of the range, inclusive.  [default: the last processed occurrence]"
+def range_options(from_help: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """--from, and --to or --through. The command receives `from_time` and `to_time`."""
+    to_help = (
+        "The last time to include; a date means midnight UTC, at its start.  "
+        "[default: the last processed occurrence]"
+    )
+    through_help = "The last day to include, whole. In UTC, unless a zone name follows the date."
     start = click.option("--from", "from_time", type=BOUND, metavar="TIME", help=from_help)
     end = click.option("--to", "to_time", type=BOUND, metavar="TIME", help=to_help)
-    return lambda function: start(end(function))
+    last_day = click.option("--through", type=END_OF_DAY, metavar="DATE", help=through_help)
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(function)
+        def command(*, to_time: datetime | None, through: datetime | None, **options: Any) -> Any:
+            if to_time and through:
+                raise click.UsageError("give either --to or --through")
+            return function(to_time=to_time or through, **options)
+
+        return start(end(last_day(command)))
+
+    return decorate
 
 
 def labels_callback(

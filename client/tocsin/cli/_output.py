@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import io
-import itertools
 import json
 import sys
 import time
@@ -28,9 +27,6 @@ safe = _display.escape
 
 # Between two columns of a table.
 _GAP = "  "
-
-# Longest cell, in characters, for which the others of its column are padded where lines are broken.
-_PADDED = 160
 
 
 @dataclass(frozen=True)
@@ -54,11 +50,13 @@ def show_list(
     to_json: Callable[[Item], Any],
     name: Callable[[Item], str],
     empty: str,
+    spare: Sequence[str] = (),
 ) -> None:
     """Prints items: a table, one JSON array, one YAML list, or one name per line.
 
     Args:
         empty: what to say on stderr, instead of an empty table.
+        spare: see `table`.
     """
     if settings.output == "json":
         click.echo(json.dumps([to_json(item) for item in items], indent=2, ensure_ascii=False))
@@ -74,7 +72,7 @@ def show_list(
             [column.title for column in shown],
             [[column.cell(item) for column in shown] for item in items],
             right=[column.right for column in shown],
-            fold=not is_wide,
+            spare=spare,
         )
     else:
         note(empty)
@@ -159,13 +157,22 @@ def table(
     rows: Sequence[Sequence[str]],
     *,
     right: Sequence[bool] = (),
-    fold: bool = True,
+    spare: Sequence[str] = (),
 ) -> None:
-    """A table without rules; on a terminal long cells may be folded, elsewhere they stay whole."""
+    """Prints a table. On a terminal, it is fitted to the window unless `-o wide` is given.
+
+    Args:
+        spare: The titles of the columns that a narrow terminal can omit, least useful first.
+    """
     cells = [[safe(cell) for cell in row] for row in rows]
     aligned_right = list(right) or [False] * len(titles)
-    if sys.stdout.isatty() and fold:
-        _table_on_terminal(titles, cells, aligned_right)
+    ctx = click.get_current_context(silent=True)
+    settings = (ctx and ctx.find_object(Settings)) or Settings()
+    if sys.stdout.isatty() and settings.output != "wide":
+        from tocsin.cli._table import print_fitted  # noqa: PLC0415 - rich is slow to import
+
+        if omitted := print_fitted(titles, cells, aligned_right, spare):
+            note(f"-o wide also shows {', '.join(omitted)}")
         return
     widths = [max(len(line[i]) for line in [list(titles), *cells]) for i in range(len(titles))]
     for line in [list(titles), *cells]:
@@ -184,59 +191,6 @@ def lower_bound(count: int) -> str:
 def lines_of(output: str) -> list[str]:
     """A program's output as the value of a field."""
     return _display.render(output).expandtabs().splitlines()
-
-
-def _table_on_terminal(
-    titles: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[bool]
-) -> None:
-    from rich.cells import cell_len  # noqa: PLC0415 - a tenth of a second that pipes need not pay
-    from rich.console import Console  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
-    console = Console()  # leaves colours out by itself when NO_COLOR is set
-    columns = list(zip(titles, *rows, strict=True))
-    widths = [max(map(cell_len, column)) for column in columns]
-    words = [max(cell_len(word) for word in " ".join(column).split()) for column in columns]
-    room = console.width - len(_GAP) * (len(titles) - 1)
-    # A name that is folded can neither be read nor copied: where folding between words is not
-    # enough, lines stay whole, and the terminal breaks them.
-    fits = sum(words) <= room
-    widths = _fitted(widths, words, room) if fits else [min(width, _PADDED) for width in widths]
-    for row in [titles, *rows]:
-        styles = ["bold" if row is titles else _STYLES.get(cell, "") for cell in row]
-        folded = [
-            Text(cell, style).wrap(console, width, no_wrap=not fits)
-            for cell, style, width in zip(row, styles, widths, strict=True)
-        ]
-        for parts in itertools.zip_longest(*folded, fillvalue=Text()):
-            line = Text()
-            for part, width, to_right in zip(parts, widths, right, strict=True):
-                padding = " " * (width - part.cell_len)
-                line.append(padding if to_right else "").append_text(part)
-                line.append(("" if to_right else padding) + _GAP)
-            line.rstrip()
-            console.print(line, soft_wrap=True)
-
-
-def _fitted(widths: Sequence[int], words: Sequence[int], room: int) -> list[int]:
-    """Widths that fit into the room, at the cost of the widest columns, but not of their words."""
-    fitted = [max(word, min(width, room)) for width, word in zip(widths, words, strict=True)]
-    while sum(fitted) > room:
-        foldable = [index for index, width in enumerate(fitted) if width > words[index]]
-        fitted[max(foldable, key=fitted.__getitem__)] -= 1
-    return fitted
-
-
-# States that should catch the eye on a terminal.
-_STYLES = {
-    "SUCCEEDED": "green",
-    "FAILED": "bold red",
-    "CANCELLED": "yellow",
-    "RETRY_WAIT": "yellow",
-    "LEASED": "cyan",
-    "LEADER": "bold green",
-    "NO": "bold red",
-}
 
 
 def _yaml(data: Any) -> str:

@@ -109,6 +109,7 @@ def print_attempts(attempts: Sequence[Attempt]) -> None:
             for number, attempt in zip(_numbers(attempts), attempts, strict=True)
         ],
         right=[True, False, True, False, False, True, False],
+        spare=("TOKEN", "WORKER", "START"),
     )
 
 

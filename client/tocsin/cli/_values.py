@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._specs.errors import SpecError
-from tocsin._specs.times import parse_duration, parse_instant
+from tocsin._specs.times import parse_duration, parse_end_of_day, parse_instant
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]
@@ -33,6 +33,7 @@ class Parsed(ParamType):
 
 
 DURATION = Parsed("duration", parse_duration)
+END_OF_DAY = Parsed("date", parse_end_of_day)
 INSTANT = Parsed("time", parse_instant)
 BOUND = Parsed("time", lambda text: parse_instant(text, UTC))  # one end of a time range
 

@@ -357,6 +357,7 @@ def _print_preview(found: CalendarPreview, events: Sequence[tuple[CalendarDates,
                 ]
                 for one in found.stretches
             ],
+            spare=("UTC",),
         )
     for warning in found.warnings:
         _output.note(f"warning: {warning}")

@@ -292,6 +292,7 @@ def _print_nodes(health: Health) -> None:
         ],
         rows,
         right=[False, False, False, True, True, True, True, True, False, False, True, False, False],
+        spare=("COMMIT", "APPLIED", "TZDATA", "TERM", "SKEW", "VERSION", "API"),
     )
     if health.awaits_founders:
         click.echo(f"not founded: {len(health.answers)} of {len(health.nodes)} founders are up")

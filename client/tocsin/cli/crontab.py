@@ -392,6 +392,7 @@ def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step
                 ]
                 for step in steps
             ],
+            spare=("ZONE", "LINE", "COMMAND"),
         )
     for plan in plans:
         for problem in plan.problems:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._display import Renderer
-from tocsin.cli import _names, _output
+from tocsin.cli import _complete, _names, _output
 from tocsin.cli._options import (
     Settings,
     config_option,
@@ -29,7 +29,7 @@ _ERASE_LINE = "\r\x1b[K"
 
 
 @click.command(short_help="Print or follow the log of a run.")
-@click.argument("name", metavar="JOB|RUN")
+@click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs_and_runs)
 @click.option("-f", "--follow", is_flag=True, help="Keep printing until the attempt ends.")
 @click.option(
     "--attempt",

@@ -256,6 +256,7 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
         to_json=as_json,
         name=lambda job: job.name,
         empty="no subscriptions",
+        spare=("JOBS", "DROPPED", "WAITING", "EVENTS"),
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -37,7 +37,11 @@ from tocsin.cli._output import Column
 from tocsin.cli._run_export import export
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION
+from tocsin.errors import NotAllowed, NotFound
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -45,7 +49,7 @@ LIST_LIMIT = 100
 
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
-_NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.runs)
+_NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.jobs_and_runs)
 
 
 @click.group()
@@ -145,6 +149,7 @@ def list_(
         to_json=as_json,
         name=lambda run: run.name,
         empty="no runs",
+        spare=("COVERS", "LATE", "ATTEMPTS", "TOOK", "DUE"),
     )
 
 
@@ -414,13 +419,16 @@ def cancel(
         return
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
+    for name in filter(is_job, names):
+        every = f"tocsin run cancel --filter '*' --job {name}"
+        raise click.UsageError(f"{name} is a job, not a run; for all of its runs: {every}")
     with settings.client() as client:
         results = client.cancel_runs(names, reason=reason)
     _show_results(ctx, settings, results, done="cancel requested")
 
 
 @run.command(short_help="Retry failed or cancelled runs.")
-@_NAMES
+@click.argument("names", nargs=-1, metavar="[RUN|JOB...]", shell_complete=_complete.jobs_and_runs)
 @click.option("--current", is_flag=True, help="Use the job's current definition.")
 @_wide_options
 @global_options
@@ -429,8 +437,8 @@ def cancel(
 def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **wide: Any) -> None:
     """Requeue failed or cancelled runs with a full set of attempts.
 
-    A run keeps its idempotency key. It also keeps its original job definition, unless you pass
-    --current, for example after correcting the command.
+    A job's name means its newest run. A run keeps its idempotency key. It also keeps its original
+    job definition, unless you pass --current, for example after correcting the command.
 
     With --filter, retries all matching runs except those that succeeded or missed their start
     deadline. The cluster does this in batches and continues if this command is interrupted.
@@ -468,15 +476,25 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
     if wide["dry_run"]:
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
+        names = tuple(_run_or_newest(client, name) for name in names)
         results = client.retry_runs(names, current_definition=wide["current"])
     _show_results(ctx, settings, results, done="requeued")
+
+
+def _run_or_newest(client: Client, name: str) -> str:
+    try:
+        return resolve_run(client, name)
+    except (NotAllowed, NotFound):
+        if is_job(name):
+            raise
+        return name  # It is refused by itself, and the other runs are still retried.
 
 
 def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
     """Whether runs are meant by a filter rather than by their names.
 
     Raises:
-        click.UsageError: by neither, or by both; or a name is a job's.
+        click.UsageError: by neither, or by both.
     """
     if bool(names) == (filter_ is not None):
         raise click.UsageError("give either run names or --filter")
@@ -484,9 +502,6 @@ def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
         raise click.UsageError("--job needs a --filter; '*' selects all of its runs")
     if filter_ is not None and not filter_.strip():
         raise click.UsageError("--filter is empty; '*' selects all runs")
-    for name in filter(is_job, names):
-        wide = f"tocsin run {click.get_current_context().info_name} --filter '*' --job {name}"
-        raise click.UsageError(f"{name} is a job, not a run; for all of its runs: {wide}")
     return filter_ is not None
 
 

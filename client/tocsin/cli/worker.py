@@ -137,6 +137,7 @@ def list_(settings: Settings) -> None:
         to_json=as_json,
         name=lambda worker: worker.worker_id,
         empty="no workers: start one with tocsin worker shell",
+        spare=("LAST HEARTBEAT", "QUEUES"),
     )
 
 

@@ -36,6 +36,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.store.state import State
+from tocsin_node.service._convert import last_finished
 
 LABEL = "label."
 ALL = "*"  # matches everything, where nothing at all would be a slip
@@ -70,8 +71,8 @@ RUN_TERMS = (
     "or ended with <, <=, > or >= and a time such as 2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
-    "job=, namespace=, queue=, handler=, key=, label.{key}=, and paused, finished, alert or "
-    "dead_letters with =true or =false"
+    "job=, namespace=, queue=, handler=, key=, result=, label.{key}=, and paused, finished, alert "
+    "or dead_letters with =true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -180,6 +181,12 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
     key, value = term.key, term.value
     if key == LABEL:
         return lambda job, state: (term.label, value) in job.spec.labels
+    if key == "result" and term.operator == "=":
+        ended = {str(state): state for state in RunState if state in FINAL_STATES}
+        result = _word(term, ended, faults)
+        return lambda job, state: (
+            (last := last_finished(state, job.name)) is not None and last.state is result
+        )
     if term.operator == "=":
         if value in ("true", "false") and key in _JOB_FLAGS:
             flag, wanted = _JOB_FLAGS[key], value == "true"

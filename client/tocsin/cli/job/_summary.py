@@ -46,6 +46,16 @@ def shown_after(after: After | str) -> str:
     return after if isinstance(after, str) else f"{after.job}, {after.condition.lower()}"
 
 
+def shown_starts(job: Job) -> str:
+    """What starts the job's runs: schedules, other jobs, events, or only a trigger."""
+    starts = [shown_schedule(schedule) for schedule in job.schedules]
+    if job.after:
+        starts.append(f"after {', '.join(a if isinstance(a, str) else a.job for a in job.after)}")
+    if job.notify is not None:
+        starts.append("on events")
+    return "; ".join(starts) or "manual"
+
+
 def shown_schedules(schedules: Sequence[Schedule]) -> str:
     return "; ".join(shown_schedule(schedule) for schedule in schedules) or "manual"
 

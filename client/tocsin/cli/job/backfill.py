@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from datetime import datetime
+from datetime import UTC, datetime
 
 import click
 
@@ -15,6 +15,7 @@ from tocsin.cli._options import Settings, global_options, pass_settings, range_o
 from tocsin.types import Backfill
 
 WATCH_EVERY_S = 1.0
+DAY_S = 86_400
 ASK_ABOVE = 100  # occurrences
 
 
@@ -69,7 +70,7 @@ def backfill(
 
     \b
     Examples:
-      tocsin job backfill billing/report --from 2026-11-01 --to 2026-11-08 --dry-run
+      tocsin job backfill billing/report --from 2026-11-01 --through 2026-11-07 --dry-run
       tocsin job backfill billing/report --from 2026-11-01 --max-concurrent 2 --wait
       tocsin job backfill billing/report --status
       tocsin job backfill billing/report --cancel
@@ -93,6 +94,7 @@ def backfill(
                 validate_only=True,
                 request_id=request_id,
             )
+            _note_end(counted, to_time)
             if dry_run or not counted.total_count:
                 words = f"would run {_times(counted.total_count)}"
                 if not counted.total_count and again:
@@ -119,6 +121,13 @@ def backfill(
         _output.note(f"no backfill found for {name}")
         return
     _show(settings, found, _words(found))
+
+
+def _note_end(counted: Backfill, to_time: datetime | None) -> None:
+    """Prints where the backfill ends, because --to with a date leaves out most of that day."""
+    if to_time and to_time == counted.to_time and to_time.timestamp() % DAY_S == 0:
+        day = to_time.astimezone(UTC).date()
+        _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
 
 
 def _show(settings: Settings, found: Backfill, words: str) -> None:

@@ -7,20 +7,22 @@ from __future__ import annotations
 
 import contextlib
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
 
 from tocsin._display import summary
+from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import parent_of
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
-from tocsin.cli._values import INSTANT
+from tocsin.cli._values import Parsed, usage_errors
 from tocsin.errors import InvalidArgument, NotFound
+from tocsin.schedule import Cron
 from tocsin.types import (
     AuditFault,
     Explanation,
@@ -99,6 +101,7 @@ def audit(
         to_json=as_json,
         name=lambda item: item.name,
         empty="no job to audit",
+        spare=("AFTER", "UP TO", "CANCELLED", "SUCCEEDED"),
     )
     for item in audits:
         for reason in item.not_cross_checked:
@@ -140,26 +143,32 @@ def _fault_words(fault: AuditFault) -> str:
 
 
 @click.command(short_help="Explain why a job did or did not run.")
-@click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs)
-@click.argument("time", type=INSTANT, required=False)
+@click.argument("name", metavar="JOB|RUN", shell_complete=_complete.jobs_and_runs)
+@click.argument("time", type=Parsed("time", parse_time), required=False)
 @stale_option
 @global_options
 @pass_settings
-def explain(settings: Settings, /, *, name: str, time: datetime | None, stale: bool) -> None:
+def explain(
+    settings: Settings, /, *, name: str, time: datetime | RelativeTime | None, stale: bool
+) -> None:
     """Explain why JOB did or did not run at TIME, or what happened to RUN.
 
     TIME defaults to the last processed occurrence. It is an instant such as 2026-11-29T02:30:00Z
-    or, without an offset, a local time in the zone of the job's cron schedule. The output shows, by
-    log index, the job version, any DST adjustment, the outcome, each lease and its token, rejected
+    or, without an offset, a local time in the zone of the job's cron schedule. A time of day such
+    as 18:30 means the most recent one, and `now` the last occurrence. The output shows, by log
+    index, the job version, any DST adjustment, the outcome, each lease and its token, rejected
     reports, and the leader.
 
     \b
     Examples:
       tocsin job explain billing/report 2027-03-14T02:30
+      tocsin job explain billing/report 02:30
       tocsin job explain hello 2026-11-29T07:00:05Z -o json
       tocsin job explain hello/20261129T070005Z
     """
     with settings.client() as client:
+        if isinstance(time, RelativeTime):
+            time = _recent_time(client, name, time, stale=stale)
         run = _run_named(client, name, stale=stale) if time is None and "/" in name else None
         if run is not None and run.nominal_time is None:
             found = [_story_of(run)]
@@ -190,6 +199,17 @@ def explain(settings: Settings, /, *, name: str, time: datetime | None, stale: b
         name=lambda story: story.run or shown_instant(story.time),
         empty="",
     )
+
+
+def _recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -> datetime:
+    now = datetime.now(UTC)
+    if time.when == timedelta():
+        ranges = client.list_occurrences(name, stale_ok=stale)
+        return ranges[-1].to_time if ranges else now.replace(microsecond=0)
+    schedules = client.get_job(name, stale_ok=stale).schedules
+    zone = next((each.time_zone for each in schedules if isinstance(each, Cron)), None)
+    with usage_errors():
+        return resolve_time(time, zone or "UTC", option="TIME", backwards=True)
 
 
 def _run_named(client: Client, name: str, *, stale: bool) -> Run | None:

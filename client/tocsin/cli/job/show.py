@@ -25,7 +25,7 @@ from tocsin.cli.job._summary import (
     shown_after,
     shown_next,
     shown_schedule,
-    shown_schedules,
+    shown_starts,
 )
 from tocsin.errors import ApiError
 from tocsin.types import (
@@ -43,7 +43,7 @@ WATCH_EVERY_S = 2.0
 
 @click.command("list", short_help="List jobs.")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
-@filter_option("jobs", "label.team=pay paused=true alert=true dead_letters=true")
+@filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
 @click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
 @stale_option
 @global_options
@@ -55,6 +55,7 @@ def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, s
     Examples:
       tocsin job list
       tocsin job list billing/ --filter 'label.team=pay'
+      tocsin job list --filter result=FAILED
       tocsin job list -o name | xargs -n1 tocsin job pause
       tocsin job list -o wide --local --watch
     """
@@ -79,7 +80,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         jobs,
         [
             Column("JOB", lambda job: job.name),
-            Column("SCHEDULE", lambda job: shown_schedules(job.schedules)),
+            Column("SCHEDULE", shown_starts),
             Column("RESULT", lambda job: job.last_run_state or "-"),
             Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
@@ -95,6 +96,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         to_json=as_json,
         name=lambda job: job.name,
         empty="no jobs",
+        spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN"),
     )
 
 
@@ -304,4 +306,5 @@ def occurrences(
         to_json=as_json,
         name=lambda item: shown_instant(item.from_time),
         empty=f"no occurrences recorded yet for {name}",
+        spare=("LOG INDEX", "TO"),
     )

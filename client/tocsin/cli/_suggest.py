@@ -1,0 +1,73 @@
+"""Suggests the job, namespace or calendar that a misspelt name stands for."""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from tocsin.cli._complete import LOOKED_AT_MAX, TIMEOUT_S
+from tocsin.cli._options import Settings
+from tocsin.errors import NotAllowed, NotFound, TocsinError
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+SUGGESTED_MAX = 3
+
+_MISSING = re.compile(r"no (job in namespace|job|calendar) ([\w./-]+)")
+_ROLE_IN_DEFAULT = re.compile(r"(viewer|operator|editor):default")
+
+
+def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> None:
+    """Sets the hint of an error about a name, if the caller can see similar names."""
+    if isinstance(error, NotFound) and (missing := _MISSING.fullmatch(error.message)):
+        kind, name = missing.groups()
+    elif isinstance(error, NotAllowed) and _ROLE_IN_DEFAULT.fullmatch(
+        error.metadata.get("role", "")
+    ):
+        kind, name = "job", ""  # A team member probably left out the namespace.
+    else:
+        return
+    with (
+        contextlib.suppress(TocsinError),
+        replace(settings, timeout_s=TIMEOUT_S).client() as client,
+    ):
+        names = _names(client, kind, name)
+        if name:
+            found = _similar(name, names)
+        else:
+            bare = set(arguments)
+            found = [each for each in names if each.partition("/")[2] in bare]
+            found = [each for each in found if not each.startswith("default/")]
+        if found:
+            error.hint = f"did you mean {' or '.join(found[:SUGGESTED_MAX])}?"
+
+
+def _names(client: Client, kind: str, name: str) -> list[str]:
+    if kind == "calendar":
+        return [each.name for each in islice(client.list_calendars(stale_ok=True), LOOKED_AT_MAX)]
+    names = [job.name for job in islice(client.list_jobs(stale_ok=True), LOOKED_AT_MAX)]
+    if kind != "job":
+        return sorted({each.partition("/")[0] + "/" for each in names})
+    if name and len(names) == LOOKED_AT_MAX:
+        own = client.list_jobs(name.partition("/")[0], stale_ok=True)
+        names += [job.name for job in islice(own, LOOKED_AT_MAX)]
+    return list(dict.fromkeys(names))
+
+
+def _similar(name: str, names: list[str]) -> list[str]:
+    """The names with the closest last part. A shared namespace makes no name similar."""
+
+    def last(each: str) -> str:
+        return each.removesuffix("/").rpartition("/")[2]
+
+    others = [each for each in names if each != name]
+    close = difflib.get_close_matches(last(name), set(map(last, others)), n=1, cutoff=0.7)
+    found = [each for each in others if last(each) in close]
+    namespace = name.partition("/")[0] + "/"
+    return [each for each in found if each.startswith(namespace)] or found
