@@ -19,7 +19,8 @@ class SyncReport:
         paused: Jobs that are no longer declared, each with its number of unfinished runs. A later
             sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
-        warnings: Options that probably do not have the intended effect.
+        warnings: Options that probably do not have the intended effect, and stranded runs.
+        moved: The number of waiting runs that `move_runs` moved, by job.
     """
 
     app: str
@@ -32,6 +33,7 @@ class SyncReport:
     paused: Mapping[str, int] = field(default_factory=dict)
     diff: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    moved: Mapping[str, int] = field(default_factory=dict)
 
     def __str__(self) -> str:
         lines = [*self.diff]
@@ -41,6 +43,7 @@ class SyncReport:
             f"! {name}: removed, but paused until a later sync; unfinished runs: {count}"
             for name, count in self.paused.items()
         ]
+        lines += [f"~ {name}: waiting runs moved: {count}" for name, count in self.moved.items()]
         lines += [f"warning: {warning}" for warning in self.warnings]
         kinds = ("created", "updated", "resumed", "deleted", "paused", "unchanged")
         counts = [f"{len(names)} {kind}" for kind in kinds if (names := getattr(self, kind))]

@@ -14,6 +14,7 @@ from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import APP_LABEL, Declaration
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
+from tocsin._specs.job_stranded import review_edits
 from tocsin.errors import (
     AlreadyExists,
     Conflict,
@@ -43,6 +44,7 @@ def sync(
     prune: bool,
     dry_run: bool,
     allow_empty: bool,
+    move_runs: bool = False,
 ) -> SyncReport:
     """See `Worker.sync`."""
     documents = [_owned(each.document, app) for each in declarations]
@@ -84,6 +86,7 @@ def sync(
             _store(client, [document for document in layer if document.name in changed], owned)
         resumed = [name for name in resumed if _resume(client, name)]
         paused = _remove_all(client, obsolete)
+    review = review_edits(client, (answer for _, answer in valid), move=move_runs, dry_run=dry_run)
     return SyncReport(
         app=app,
         dry_run=dry_run,
@@ -94,7 +97,8 @@ def sync(
         deleted=tuple(job.name for job in obsolete if job.name not in paused),
         paused=paused,
         diff=tuple(line for change in changes for line in change.lines()),
-        warnings=tuple(warning for each in declarations for warning in each.warnings),
+        moved=review.moved,
+        warnings=(*(text for each in declarations for text in each.warnings), *review.warnings),
     )
 
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import BadInput, file_errors
@@ -180,7 +181,8 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         if done:
             for step in steps:
                 if step.action in {"create", "update"}:
-                    client.apply_job(step.job)
+                    for warning in review_edits(client, [client.apply_job(step.job)]).warnings:
+                        _output.note(f"warning: {warning}")
             if options["prune"]:
                 for name in gone:
                     client.delete_job(name, cancel_active_runs=True)

@@ -119,6 +119,7 @@ class Application:
         prune: bool = True,
         dry_run: bool = False,
         allow_empty: bool = False,
+        move_runs: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
@@ -131,6 +132,8 @@ class Application:
             prune: Remove the application's jobs that are no longer declared.
             dry_run: Validate and report, but change nothing.
             allow_empty: Let a worker that declares no jobs remove all of the application's jobs.
+            move_runs: Move waiting runs that have an earlier queue or handler, as
+                `Client.move_runs` does. Otherwise a warning names those that are stranded.
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
@@ -163,6 +166,7 @@ class Application:
                 prune=prune,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
+                move_runs=move_runs,
             )
         return replace(report, warnings=(*report.warnings, *self._queue_warnings()))
 
@@ -173,6 +177,7 @@ class Application:
         prune: bool = True,
         dry_run: bool = False,
         allow_empty: bool = False,
+        move_runs: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
         if isinstance(client, AsyncClient):
@@ -180,7 +185,12 @@ class Application:
             blocking._async, blocking._portal = client, BorrowedPortal(asyncio.get_running_loop())
             client = blocking
         return await asyncio.to_thread(
-            self.sync, client, prune=prune, dry_run=dry_run, allow_empty=allow_empty
+            self.sync,
+            client,
+            prune=prune,
+            dry_run=dry_run,
+            allow_empty=allow_empty,
+            move_runs=move_runs,
         )
 
     def _queue_warnings(self) -> Iterator[str]:

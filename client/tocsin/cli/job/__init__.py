@@ -23,6 +23,7 @@ from tocsin.cli.job import (
     commands=[
         backfill.backfill,
         control.delete,
+        control.move_runs,
         control.pause,
         control.resume,
         control.trigger,

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 import click
 
+from tocsin._specs.job_stranded import moved_line
 from tocsin._specs.payload import check_own
 from tocsin._specs.times import in_zone, shown_instant
 from tocsin._tracing import propagation
@@ -200,3 +201,26 @@ def trigger(
     )
     if wait:
         ctx.exit(exit_code(run))
+
+
+@click.command("move-runs", short_help="Move waiting runs to a job's current definition.")
+@click.argument("name", shell_complete=_complete.jobs)
+@global_options
+@pass_settings
+def move_runs(settings: Settings, /, *, name: str) -> None:
+    """Move the waiting runs that have an earlier queue or handler to the job's current definition.
+
+    As with `tocsin run retry --current`, each keeps its name and gets a full set of attempts.
+
+    \b
+    Examples:
+      tocsin job move-runs billing/report
+    """
+    with settings.client() as client:
+        count = client.move_runs(name)
+    _output.show_object(
+        settings,
+        lambda: {"name": name, "movedCount": count},
+        name=name,
+        text=lambda: click.echo(moved_line(name, count)),
+    )

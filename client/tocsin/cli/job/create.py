@@ -23,6 +23,7 @@ from tocsin.cli._options import (
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
+from tocsin.cli.job import _stalls
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._summary import (
     summary,
@@ -39,10 +40,11 @@ from tocsin.types import (
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
+@_stalls.move_option
 @global_options
 @pass_settings
 @usage_errors()
-def create(settings: Settings, /, *, name: str, **options: Any) -> None:
+def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any) -> None:
     """Create a job that runs a command, an HTTP request or a handler.
 
     A job without a schedule runs only when triggered. --update replaces the whole definition, so
@@ -57,6 +59,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
           --body '{"at": "{{nominal_time}}"}' --header Content-Type=application/json
       tocsin job create once --at 2026-11-29T07:00:00Z --command 'date >> /tmp/out' --update
     """
+    if move_runs and not options["update"]:
+        raise click.UsageError("--move-runs needs --update")
     definition = build_job(name, options)
     dry_run: bool = options["dry_run"]
     if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
@@ -69,6 +73,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
+            _stalls.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
             verb = "create" if applied.created else "update" if applied.changed else ""
         else:
             stored = client.create_job(definition, validate_only=dry_run)

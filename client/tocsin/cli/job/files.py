@@ -22,6 +22,7 @@ from tocsin._specs.job_documents import (
     Documents,
     read_what_is_good,
 )
+from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin.cli import _complete, _output
@@ -38,7 +39,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
-from tocsin.cli.job import _prune
+from tocsin.cli.job import _prune, _stalls
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
@@ -89,6 +90,7 @@ def files_option(function: Function) -> Function:
     metavar="KEY=VALUE",
     help="Prune only jobs with this label.  [repeatable]",
 )
+@_stalls.move_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
@@ -105,6 +107,7 @@ def apply(
     namespace: str,
     labels: Mapping[str, str],
     yes: bool,
+    move_runs: bool,
 ) -> None:
     """Create or update jobs from YAML or JSON files. Only --prune affects other jobs.
 
@@ -133,8 +136,11 @@ def apply(
     documents = read_jobs(settings, listing.files).good
     pruned: list[JobResult] = []
     with settings.client() as client:
-        answers = zip(documents, _validated(client, documents), strict=True)
-        results = [result_of(document, answer) for document, answer in answers]
+        results, edits = [], []
+        for document, answer in zip(documents, _validated(client, documents), strict=True):
+            results.append(result_of(document, answer))
+            if isinstance(answer, Applied) and is_edit(answer):
+                edits.append(answer)
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
         tried_only = dry_run or not valid
@@ -147,6 +153,9 @@ def apply(
         if dry_run or not tried_only:
             pairs = zip(documents, results, strict=True)
             note_schedules(client, (document.job for document, result in pairs if result.changed))
+            accepted = {result.name for result in results if result.ok}
+            edits = [each for each in edits if each.job.name in accepted]
+            _stalls.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
     deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
@@ -211,6 +220,8 @@ def diff(
             for document, answer in zip(read.good, answers, strict=True)
             if isinstance(answer, Applied) and (answer.changed or answer.created)
         ]
+        edits = [each for each in answers if isinstance(each, Applied)]
+        _stalls.note_stranded(client, edits, move=False, dry_run=True)
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,

@@ -14,6 +14,7 @@ from tocsin._loading import load_worker
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _output
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli.job import _stalls
 from tocsin.errors import SyncError
 
 if TYPE_CHECKING:
@@ -26,10 +27,18 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
 @click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
+@_stalls.move_option
 @global_options
 @pass_settings
 def sync(
-    settings: Settings, /, *, reference: str, dry_run: bool, no_prune: bool, allow_empty: bool
+    settings: Settings,
+    /,
+    *,
+    reference: str,
+    dry_run: bool,
+    no_prune: bool,
+    allow_empty: bool,
+    move_runs: bool,
 ) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
@@ -49,7 +58,11 @@ def sync(
     with _client(settings, worker) as client:
         try:
             report = worker.sync(
-                client, prune=not no_prune, dry_run=dry_run, allow_empty=allow_empty
+                client,
+                prune=not no_prune,
+                dry_run=dry_run,
+                allow_empty=allow_empty,
+                move_runs=move_runs,
             )
         except SyncError as error:
             for refusal in error.refusals:
@@ -65,6 +78,7 @@ def sync(
                 for key in ("created", "updated", "unchanged", "resumed", "deleted")
             },
             "paused": dict(report.paused),
+            "moved": dict(report.moved),
             "diff": list(report.diff),
             "warnings": list(report.warnings),
         }

@@ -22,6 +22,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
+from tocsin.cli.job import _stalls
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
@@ -40,12 +41,20 @@ if TYPE_CHECKING:
     metavar="OPTION[.NAME]",
     help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
 )
+@_stalls.move_option
 @click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
 @global_options
 @pass_settings
 @usage_errors()
 def update(
-    settings: Settings, /, *, name: str, unset: Sequence[str], dry_run: bool, **options: Any
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    unset: Sequence[str],
+    dry_run: bool,
+    move_runs: bool,
+    **options: Any,
 ) -> None:
     """Change only the given settings of a job, and show the difference.
 
@@ -61,16 +70,17 @@ def update(
     with settings.client() as client:
         old = client.get_job(name)
         require_payload(old)
-        _store(settings, client, old, patch.apply(old), dry_run=dry_run)
+        _store(settings, client, old, patch.apply(old), dry_run=dry_run, move=move_runs)
     for warning in interval_warnings(options):
         _output.note(f"warning: {warning}")
 
 
 @click.command(short_help="Edit a job in your editor.")
 @click.argument("name", shell_complete=_complete.jobs)
+@_stalls.move_option
 @global_options
 @pass_settings
-def edit(settings: Settings, /, *, name: str) -> None:
+def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
     """Open a job as YAML in $VISUAL or $EDITOR, then store it and show the difference.
 
     If the result is invalid, or the job has changed meanwhile, your text is kept in a file.
@@ -91,7 +101,14 @@ def edit(settings: Settings, /, *, name: str) -> None:
         if others or document.name != old.name:
             raise BadInput(f"the file must define only the job {old.name}")
         with settings.client() as client:
-            _store(settings, client, old, replace(document.job, etag=old.etag), dry_run=False)
+            _store(
+                settings,
+                client,
+                old,
+                replace(document.job, etag=old.etag),
+                dry_run=False,
+                move=move_runs,
+            )
         stored = True
     except InvalidArgument as error:
         raise BadInput(f"{path}: {document.explain(str(error))}") from error
@@ -104,7 +121,9 @@ def edit(settings: Settings, /, *, name: str) -> None:
             )
 
 
-def _store(settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool) -> None:
+def _store(
+    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool
+) -> None:
     applied = client.apply_job(new, validate_only=dry_run)
 
     def show() -> None:
@@ -115,3 +134,4 @@ def _store(settings: Settings, client: Client, old: Job, new: Job, *, dry_run: b
 
     _output.show_object(settings, lambda: as_json(applied.job), name=old.name, text=show)
     note_schedules(client, [applied.job])
+    _stalls.note_stranded(client, [applied], move=move, dry_run=dry_run)

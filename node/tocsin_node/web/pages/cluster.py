@@ -7,25 +7,34 @@ from collections import defaultdict
 
 from starlette.responses import Response
 
-from tocsin.v1 import access_pb2, overview_pb2, queue_pb2, worker_pb2
+from tocsin.errors import ApiError
+from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, worker_pb2
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 100
+QUEUE_STALLS = ("queue_paused", "not_granted", "no_worker", "stranded")  # their subject is a queue
 
 
 async def queues(view: View) -> Response:
-    listed, workers = await asyncio.gather(_list_queues(view), list_workers(view))
+    listed, workers, groups = await asyncio.gather(
+        _list_queues(view), list_workers(view), list_stalls(view)
+    )
+    stalls = defaultdict(list)
+    for group in groups:
+        if group.stall.kind in QUEUE_STALLS and group.stall.kind != "queue_paused":
+            stalls[group.stall.subject].append(group.stall)
     serving, jobs = serving_workers(workers), {}
     if view.has("viewer"):
         jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
     text = view.query("q").lower()
-    names = sorted(name for name in {*listed, *serving, *jobs} if text in name)
+    names = sorted(name for name in {*listed, *serving, *jobs, *stalls} if text in name)
     return view.render(
         "queues",
         queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
         workers=[w for w in workers if text in " ".join([w.worker_id, *w.queues]).lower()],
         serving=serving,
         jobs=jobs,
+        stalls=dict(stalls),
         page_size=PAGE_SIZE,
     )
 
@@ -57,6 +66,17 @@ async def list_workers(view: View) -> list[worker_pb2.Worker]:
             break
         request.page_token = page.next_page_token
     return workers
+
+
+async def list_stalls(view: View, namespace: str = "") -> list[job_pb2.ListStallsResponse.Group]:
+    if not (view.has("viewer") or view.has("monitor")):
+        return []
+    try:
+        return list((await view.get(job_pb2.ListStallsRequest(parent=namespace))).groups)
+    except ApiError as error:
+        if error.reason:
+            raise
+        return []  # The leader runs a release without this method.
 
 
 def serving_workers(workers: list[worker_pb2.Worker]) -> dict[str, list[worker_pb2.Worker]]:

@@ -30,13 +30,14 @@ async def new(view: View) -> Response:
     namespace = view.query("namespace") or next(own, "default")
     queue = next(iter(view.granted_queues.get(namespace, ())), "")
     document = {"job": f"{namespace}/", "command": "", "cron": "0 9 * * *", "tz": str(view.zone)}
-    return view.render("editor", form=form_of(document | {"queue": queue}), etag=0)
+    return view.render("editor", form=form_of(document | {"queue": queue}), etag=0, dependants=[])
 
 
 async def edit(view: View) -> Response:
     view.require("editor", view.name)
-    job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
-    return view.render("editor", form=form_of(await _document(view, job)), etag=job.etag)
+    found = await view.get(job_pb2.GetJobRequest(name=view.name))
+    form = form_of(await _document(view, found.job))
+    return view.render("editor", form=form, etag=found.job.etag, dependants=found.dependants)
 
 
 async def preview(request: Request) -> Response:
@@ -83,6 +84,7 @@ async def review(request: Request) -> Response:
         exists=stored is not None,
         conflict=str(job.etag) != etag,
         diff=diff[3:],
+        stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
         body={"job": MessageToDict(job)},
     )
 

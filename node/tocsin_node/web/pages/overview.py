@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from starlette.responses import RedirectResponse, Response
 
 from tocsin.v1 import overview_pb2
-from tocsin_node.web.pages.cluster import list_workers, serving_workers
+from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers, serving_workers
 from tocsin_node.web.pages.view import View
 
 BAR_MINUTES = 15
@@ -19,15 +19,16 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, workers, alarms = await asyncio.gather(
-        view.scan(request), list_workers(view), _alarms(view)
+    summary, workers, alarms, stalls = await asyncio.gather(
+        view.scan(request), list_workers(view), _alarms(view), list_stalls(view, request.parent)
     )
+    reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
     needed = set() if view.stale else {*summary.queue_jobs, *summary.queue_waiting}
     unserved = sorted(
-        needed - serving_workers(workers).keys(),
+        needed - serving_workers(workers).keys() - reported,
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
     )
-    return view.render("overview", summary=summary, unserved=unserved, alarms=alarms)
+    return view.render("overview", summary=summary, unserved=unserved, alarms=alarms, stalls=stalls)
 
 
 async def forecast(view: View) -> Response:

@@ -1,0 +1,61 @@
+"""Names or moves the runs that an edit leaves with a queue or handler that nothing serves."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from tocsin.diagnostics import Stall
+from tocsin.errors import ApiError
+from tocsin.types import Applied, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+
+@dataclass
+class Review:
+    moved: dict[str, int] = field(default_factory=dict)  # run counts by job
+    warnings: list[str] = field(default_factory=list)
+
+
+def is_edit(answer: Applied) -> bool:
+    """Includes an unchanged job with stranded runs, so that an edit can be repeated with `move`."""
+    return not answer.created and (answer.changed or bool(_stranded(answer.job)))
+
+
+def review_edits(
+    client: Client, answers: Iterable[Applied], *, move: bool = False, dry_run: bool = False
+) -> Review:
+    """Call it after storing jobs, with the answers from validating or storing them."""
+    review = Review()
+    for answer in filter(is_edit, answers):
+        job = answer.job
+        if move and not dry_run:
+            if count := client.move_runs(job.name):
+                review.moved[job.name] = count
+            continue
+        if not dry_run:
+            with contextlib.suppress(ApiError):  # The edit is stored, so do not fail now.
+                job = client.get_job(job.name)
+        for stall in _stranded(job):
+            advice = "they would be moved" if move else f"to move them, run: {stall.fix}"
+            review.warnings.append(f"{job.name}: {_runs(stall)} {stall.message}; {advice}")
+    return review
+
+
+def moved_line(job: str, count: int) -> str:
+    runs = "run" if count == 1 else "runs"
+    return f"moved {count} waiting {runs} of {job} to its current definition"
+
+
+def _stranded(job: Job) -> list[Stall]:
+    return [stall for stall in job.stalls if stall.kind == "stranded"]
+
+
+def _runs(stall: Stall) -> str:
+    names = ", ".join(name.rpartition("/")[2] for name in stall.runs)
+    more = ", ..." if stall.run_count > len(stall.runs) else ""
+    return f"{stall.run_count} {'run' if stall.run_count == 1 else 'runs'} ({names}{more})"

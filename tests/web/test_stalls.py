@@ -1,0 +1,101 @@
+"""Stalled work in the commands and on the pages, against a real node."""
+
+import asyncio
+import html
+
+import pytest
+from click.testing import CliRunner
+
+from tests.support.api import DEADLINE_S
+from tests.support.web_cluster import web_cluster, working
+from tocsin import Job, Permanent, Worker
+from tocsin.cli import cli
+from tocsin_node.service.overview import _scans
+
+
+@pytest.fixture
+async def web(tmp_path, monkeypatch):
+    """`red/extract` has failed, and a worker on the queue `red` offers `new`."""
+    monkeypatch.setattr(_scans, "QUICK_MS", 10**9)  # never answer from an earlier scan
+    monkeypatch.setattr(_scans, "WAIT_S", DEADLINE_S)
+    async with web_cluster(tmp_path, secured=True) as web:
+        worker = Worker(credentials=web.cluster.admin_file, queues=["red"])
+        worker.handler("new")(lambda ctx: None)
+
+        @worker.handler
+        def broken(ctx):
+            raise Permanent("no")
+
+        async with working(worker):
+            await web.client.create_job(Job(name="red/extract", handler="broken", queue="red"))
+            await ended(web, await web.client.trigger("red/extract"))
+            yield web
+
+
+async def ended(web, run):
+    async with asyncio.timeout(DEADLINE_S):
+        while not (run := await web.client.get_run(run.name)).end_time:
+            await asyncio.sleep(0.02)
+    return run
+
+
+async def tocsin(web, line, *, user=None, code=0, stdin=None):
+    file = web.credential_file(user) if user else web.cluster.admin_file
+    arguments = [*line.split(), "--credentials", str(file)]
+    result = await asyncio.to_thread(CliRunner().invoke, cli, arguments, input=stdin)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+async def page(web, path, body=None):
+    response = await web.http(path, body)
+    assert response.status == 200, response.content[-1500:]
+    return html.unescape(response.content.decode())
+
+
+async def waiting_run(web):
+    await web.client.create_job(Job(name="red/digest", handler="old", queue="red"))
+    return await web.client.trigger("red/digest", request_id="first")
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "job update red/digest --handler new",
+        "job create red/digest --handler new --queue red --update",
+        "job apply -f -",
+    ],
+)
+async def test_an_edit_names_stranded_runs_and_moves_them(web, edit):
+    run = await waiting_run(web)
+    stdin = "job: red/digest\nhandler: new\nqueue: red\n"
+    for options in (" --dry-run", " --dry-run --move-runs", ""):
+        assert "1 run (manual-first) stranded" in await tocsin(web, edit + options, stdin=stdin)
+    assert "moved 1 waiting run" in await tocsin(web, f"{edit} --move-runs", stdin=stdin)
+    assert (await ended(web, run)).state == "SUCCEEDED"
+
+
+async def test_a_sync_names_stranded_runs_and_moves_them(web):
+    def declaring(handler):
+        worker = Worker(app="shop", queues=["red"])
+        worker.job("red/digest", handler=handler, queue="red")(lambda: None)
+        return worker
+
+    await declaring("old").sync_async(web.client)
+    run = await web.client.trigger("red/digest", request_id="first")
+    assert "1 run (manual-first) stranded" in str(await declaring("new").sync_async(web.client))
+    report = await declaring("new").sync_async(web.client, move_runs=True)
+    assert report.moved == {"red/digest": 1}
+    assert (await web.client.get_run(run.name)).handler == "new"
+
+
+async def test_the_editor_names_stranded_runs_and_dependants(web):
+    run = await waiting_run(web)
+    form = {"job": "red/digest", "queue": "red", "what": "handler", "handler": "new"}
+    form["etag"] = str((await web.client.get_job("red/digest")).etag)
+    review = await page(web, "/editor/review", form)
+    assert "1 waiting run would be stranded" in review
+    assert run.name in review
+    await web.client.update_job("red/digest", handler="new", after=["red/extract"])
+    assert "red/digest would no longer be triggered" in await page(web, "/jobs/red/extract/edit")
+    assert "moved 1 waiting run" in await tocsin(web, "job move-runs red/digest")
