@@ -33,11 +33,13 @@ from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
 from tocsin_node.raft.startup import check_start
 from tocsin_node.raft.storage.datadir import forget_refusal
 from tocsin_node.recovery import founding
+from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
+from tocsin_node.service.run_logs import log_stores
 from tocsin_node.web.process import WebProcess
 
 EXIT_OK = 0
@@ -86,11 +88,24 @@ async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
 
+    is_removed = hands_over = False
+
+    def leave() -> None:
+        nonlocal hands_over
+        hands_over = not stop.is_set()
+        stop.set()
+
     def on_fatal(error: BaseException) -> None:
+        nonlocal is_removed
         if not isinstance(error, NodeRemoved):
             _die(error)
+        is_removed = True
         log.warning("%s; exiting in %g s", error, REMOVED_LINGER_S)
-        loop.call_later(REMOVED_LINGER_S, stop.set)
+        loop.call_later(REMOVED_LINGER_S, leave)
+
+    def membership() -> Membership:
+        replica = server.group.replica
+        return Membership(log_stores(replica), is_removed, upgrading=replica.state.schema < 6)
 
     gc_tuning.none_while_loading()
     in_force = founding.waived(config) if new_cluster else config
@@ -115,7 +130,7 @@ async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool)
         lambda: gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads),
         "collecting garbage",
     )
-    web = WebProcess(config, node_id)
+    web = WebProcess(config, node_id, membership)
     server.group.replica.alarms.add("web", web.alarms)
     server.group.replica.alarms.add("log_followers", web.follower_alarms)
     supervising = keep_running(web.supervise, "supervising the web process")
@@ -130,8 +145,12 @@ async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool)
     log.info("node %s is stopping", node_id)
     collecting.cancel()
     monitoring.cancel()
-    supervising.cancel()
+    if not hands_over:
+        supervising.cancel()
     await server.stop()
+    if hands_over:  # the web process ends when its run logs are handed over
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, supervising.cancel)
     await asyncio.wait([supervising])
     return EXIT_OK
 

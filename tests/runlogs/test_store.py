@@ -1,6 +1,7 @@
 """One member's files, and their limits."""
 
 import os
+import random
 import shutil
 import time
 from types import SimpleNamespace
@@ -134,3 +135,49 @@ def test_placement_is_even_and_stable_when_a_member_joins():
 def age(folder, key, days):
     for file in (folder / "logs" / key).iterdir():
         os.utime(file, (time.time() - days * 86_400,) * 2)
+
+
+def copy(source, target, key=A):
+    """Sends what the target lacks, and returns the number of bytes."""
+    own, sent = source.holding(key), 0
+    for offset, end in source.gaps(own, target.holding(key)):
+        data = source.read(key, offset)[: end - offset]
+        names = own.owner, own.namespace, own.job
+        last = end == own.final_size
+        target.fill(module.Copy(key, *names, own.failed, own.idle_s, offset, data, last))
+        sent += len(data)
+    return sent
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_members_with_any_parts_of_a_log_converge(tmp_path, seed):
+    chance, limits = random.Random(seed), Limits(head_bytes=16, tail_bytes=16, segment_bytes=8)
+    stores = [Store(tmp_path / name, 0, limits) for name in "ab"]
+    data = chance.randbytes(chance.randrange(1, 60))
+    for offset in range(0, len(data), 5):
+        for each in chance.sample(stores, chance.choice([1, 1, 2])):
+            add(each, offset, data[offset : offset + 5], last=offset + 5 >= len(data))
+    copy(*stores)
+    copy(*reversed(stores))
+    kept = [offset for offset in range(len(data)) if not 16 <= offset < len(data) - 8]
+    for each, other in (stores, reversed(stores)):
+        assert each.gaps(each.holding(A), other.holding(A)) == []
+        assert each.holding(A).final_size == len(data)
+        assert bytes(each.read(A, offset)[0] for offset in kept) == bytes(data[k] for k in kept)
+
+
+def test_a_copy_expires_with_its_original(tmp_path, store):
+    other = Store(tmp_path / "other", 0)
+    add(other, 0, b"new", key=B)
+    add(store, 0, b"old", last=True)
+    age(tmp_path, A, 31)
+    assert copy(store, other) == 3
+    other.expire()
+    assert other.newest_first() == [B]
+
+
+def test_a_full_member_takes_only_copies_newer_than_the_log_it_would_delete(tmp_path, store):
+    add(store, 0, b"x")
+    age(tmp_path, A, 2)
+    assert store.idle_s_max() == 30 * 86_400
+    assert round(Store(tmp_path / "logs", 0, Limits(logs=1)).idle_s_max() / 86_400) == 2

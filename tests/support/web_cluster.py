@@ -30,10 +30,12 @@ class WebCluster:
         self.config = cluster.config
         self.folder = self.config.path.parent
         self.token = credentials.read(cluster.admin_file).token if teams else ""
+        self.apps = {}
         self.servers = {node: contextlib.AsyncExitStack() for node in self.config.web_urls()}
 
     async def start_web(self, node):
-        await self.servers[node].enter_async_context(serving(Settings.of_node(self.config, node)))
+        server = serving(Settings.of_node(self.config, node))
+        self.apps[node] = await self.servers[node].enter_async_context(server)
 
     async def stop_web(self, node):
         await self.servers[node].aclose()

@@ -27,6 +27,7 @@ LOG = f"/v1/logs?run={RUN}"
 async def site(tmp_path, monkeypatch):
     """Three secured nodes, and a running attempt of the red team."""
     monkeypatch.setattr(cluster, "UPLOAD_WAIT_S", 0.2)
+    monkeypatch.setattr(cluster, "PUT_PATIENCE_S", 60)  # a slow test run makes no third copy
     async with web_cluster(tmp_path, 3, secured=True) as site:
         await site.teams.root.create("red/job", lease_duration={"seconds": 300})
         await site.teams.root.trigger("red/job", request_id="1")

@@ -3,22 +3,30 @@
 from __future__ import annotations
 
 import json
+import os
+import queue
+import re
 import ssl
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import httpcore
 
 from tocsin._transport.addresses import is_loopback
 from tocsin._transport.credentials import SERVER_NAME
-from tocsin.errors import InvalidArgument, NotAllowed, NotFound, Unavailable
+from tocsin.errors import ConfigError, InvalidArgument, NotAllowed, NotFound, Unavailable
 
+URLS_VARIABLE = "TOCSIN_WEB_URLS"
+URLS_MAX = 32
 CONNECT_TIMEOUT_S = 2.0
+PATIENCE_S = 0.5  # for a response to begin, before another address is tried as well
+UPLOAD_BYTES_PER_S = 128 * 1024  # a large request gets more patience, at this rate
 AVOID_S = 10.0  # how long an address that failed is tried last
 KEEPALIVE_S = 2.0  # shorter than the server's, so that it never closes a connection being reused
 
+_URL = re.compile(r"(https?)://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?(/[!-~]*)?")
 _TRANSPORT_ERRORS = (
     httpcore.NetworkError,
     httpcore.TimeoutException,
@@ -30,12 +38,43 @@ _TRANSPORT_ERRORS = (
 _REJECTIONS = {400: InvalidArgument, 401: NotAllowed, 403: NotAllowed, 404: NotFound}
 
 
+class _Request(NamedTuple):
+    path: str
+    content: bytes
+    token: str
+    ca: str
+
+
+def given_urls() -> list[str]:
+    """The web URLs that the user has set in the environment. Raises ConfigError."""
+    urls = os.environ.get(URLS_VARIABLE, "").replace(",", " ").split()
+    if len(urls) > URLS_MAX:
+        raise ConfigError(f"${URLS_VARIABLE} has more than {URLS_MAX} URLs")
+    for number, url in enumerate(urls, 1):
+        found = _URL.fullmatch(url)
+        if not found or not (found[1] == "https" or is_loopback(f"{found[2]}:0")):
+            raise ConfigError(
+                f"${URLS_VARIABLE}: entry {number} is not a URL such as https://a.example:7104;"
+                " http:// is allowed only on loopback"
+            )
+    return urls
+
+
 class WebClient:
-    """Keeps connections open and remembers which addresses fail. Usable from any thread."""
+    """Keeps connections open and remembers which addresses fail. Usable from any thread.
+
+    With a CA, every call uses TLS. At an `http://` URL only a node's certificate is accepted.
+
+    Attributes:
+        allows_plain: whether an `http://` URL on loopback may be called without TLS if it has none.
+            By default, only those that the user gave.
+    """
 
     def __init__(self, timeout: float) -> None:
         self._timeouts = {"connect": CONNECT_TIMEOUT_S, "read": timeout, "write": timeout}
+        self.allows_plain: Callable[[str], bool] = lambda url: url in given_urls()
         self._lock = threading.Lock()
+        self._preferred = ""  # the URL that answered last
         self._pools: dict[tuple[str, bool], httpcore.ConnectionPool] = {}
         self._proxies: set[str] = set()  # URLs that do not present a node's certificate
         self._avoid_until: dict[str, float] = {}
@@ -46,14 +85,43 @@ class WebClient:
     def post_any(
         self, urls: Sequence[str], path: str, body: Mapping[str, Any], *, token: str, ca: str
     ) -> Any:
-        """As `post`, to the first address that is available."""
-        problems = []
-        for url in sorted(urls, key=self.failed_recently):
+        """As `post`, to the first address that answers. The request must be safe to repeat.
+
+        While an address is silent, the next one is tried as well. The first gets a second
+        connection, because it may be a load balancer that chose a silent host.
+        """
+        request = _Request(path, json.dumps(body).encode(), token, ca)
+        patience_s = PATIENCE_S + len(request.content) / UPLOAD_BYTES_PER_S
+        order = sorted(urls, key=lambda url: (self.failed_recently(url), url != self._preferred))
+        waiting = [*order[:2], *order[:1], *order[2:]]
+        results: queue.SimpleQueue[tuple[str, Any]] = queue.SimpleQueue()
+        problems: dict[str, str] = {}
+        answering, under_way = threading.Event(), 0
+
+        def attempt(url: str) -> None:
             try:
-                return self.post(url, path, body, token=token, ca=ca)
-            except Unavailable as error:
-                problems.append(error.message)
-        raise Unavailable("; ".join(problems) or "no node has a web address")
+                results.put((url, self._post(url, request, answering)))
+            except Exception as error:
+                results.put((url, error))
+
+        while waiting or under_way:
+            if waiting and not answering.is_set():
+                threading.Thread(target=attempt, args=[waiting.pop(0)], daemon=True).start()
+                under_way += 1
+            try:
+                url, result = results.get(timeout=patience_s)
+            except queue.Empty:
+                continue
+            under_way -= 1
+            if not isinstance(result, Exception):
+                self._preferred = url
+                return result
+            if not isinstance(result, Unavailable):
+                raise result
+            answering.clear()
+            problems[url] = result.message
+            waiting = [each for each in waiting if each != url]
+        raise Unavailable("; ".join(problems.values()) or "no node has a web address")
 
     def post(self, url: str, path: str, body: Mapping[str, Any], *, token: str, ca: str) -> Any:
         """Returns the decoded response. `token` and `ca` are empty without access control.
@@ -62,8 +130,18 @@ class WebClient:
             Unavailable: another address or a later try may succeed.
             ApiError: the cluster rejected the request.
         """
+        return self._post(
+            url, _Request(path, json.dumps(body).encode(), token, ca), threading.Event()
+        )
+
+    def close(self) -> None:
+        with self._lock:
+            while self._pools:
+                self._pools.popitem()[1].close()
+
+    def _post(self, url: str, request: _Request, answering: threading.Event) -> Any:
         try:
-            response = self._send(url, path, json.dumps(body).encode(), token, ca)
+            response = self._send(url, request, answering)
             if response.status == 200:
                 self._avoid_until.pop(url, None)
                 return json.loads(response.content)
@@ -75,30 +153,31 @@ class WebClient:
         self._avoid_until[url] = time.monotonic() + AVOID_S
         raise Unavailable(f"{url}: {problem}")
 
-    def close(self) -> None:
-        with self._lock:
-            while self._pools:
-                self._pools.popitem()[1].close()
-
-    def _send(self, url: str, path: str, content: bytes, token: str, ca: str) -> httpcore.Response:
+    def _send(self, url: str, request: _Request, answering: threading.Event) -> httpcore.Response:
+        path, content, token, ca = request
+        scheme, _, rest = url.rstrip("/").partition("://")
         # Set here because httpcore leaves the brackets out of an IPv6 host.
-        host = url.partition("://")[2].partition("/")[0]
-        headers = [("Host", host), ("Content-Type", "application/json")]
+        host = rest.partition("/")[0]
+        headers = [("Content-Type", "application/json")]
         if token:
-            if not (url.startswith("https://") or is_loopback(host)):
-                raise ValueError("beyond loopback, a token is only sent over https")
             headers.append(("Authorization", f"Bearer {token}"))
+        is_protected = bool(token or ca)
 
         def send(is_node: bool) -> httpcore.Response:
-            name = SERVER_NAME if is_node else None
-            return self._pool(ca, is_node).request(
+            name = SERVER_NAME if is_node and is_protected else None
+            with self._pool(ca, is_node).stream(
                 "POST",
-                url.rstrip("/") + path,
-                headers=headers,
+                f"{'https' if name else scheme}://{rest}{path}",
+                headers=[("Host", name or host), *headers],  # every node accepts SERVER_NAME
                 content=content,
                 extensions={"timeout": self._timeouts, "sni_hostname": name},
-            )
+            ) as response:
+                answering.set()
+                response.read()
+            return response
 
+        if scheme != "https" and not (self.allows_plain(url) and is_loopback(host)):
+            return send(is_node=True)
         is_node = url not in self._proxies
         try:
             return send(is_node)

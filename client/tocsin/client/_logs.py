@@ -7,15 +7,18 @@ import base64
 import contextlib
 import logging
 import time
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 
 from tocsin import _runlog
 from tocsin._log_chunk import LogChunk
+from tocsin._transport.addresses import join_address, split_address
 from tocsin._transport.channel import Pool
 from tocsin.client._base import ServiceCalls
 from tocsin.errors import ApiError, NotFound, Unavailable
 from tocsin.v1 import log_pb2, run_pb2
 from tocsin.v1.log_pb2_grpc import LogServiceStub
+
+QUIET_BACKOFF = 0.75  # polls of a quiet log slow down towards four times POLL_S
 
 _WAITING = (run_pb2.RUN_STATE_PENDING, run_pb2.RUN_STATE_RETRY_WAIT)
 
@@ -62,7 +65,10 @@ class LogCalls(ServiceCalls):
             except Unavailable as error:
                 if started:
                     raise
-                log.warning("cannot read the full log: %s", error)
+                log.warning(
+                    "cannot read the full log: %s; set $TOCSIN_WEB_URLS to use other addresses",
+                    error,
+                )
         while follow and not found.outcome:
             await asyncio.sleep(_runlog.POLL_S)
             run, found = await self._attempt(name, found.number, follow)
@@ -95,10 +101,11 @@ class LogCalls(ServiceCalls):
     ) -> AsyncGenerator[LogChunk, None]:
         from tocsin._transport.web import WebClient  # noqa: PLC0415 - few programs read logs
 
-        offset, first_size, deadline = 0, None, None
+        offset, first_size, deadline, pause_s = 0, None, None, 0.0
         with contextlib.closing(WebClient(self.timeout)) as web:
             while True:
                 body = {"run": run, "fencing_token": token, "offset": offset}
+                body["waiting"] = bool(pause_s)
                 try:
                     page = await asyncio.to_thread(
                         web.post_any,
@@ -122,8 +129,11 @@ class LogCalls(ServiceCalls):
                 offset += len(data) + chunk.missing
                 if page["done"] or (page["running"] and not follow and offset >= first_size):
                     return
-                if offset >= page["size"]:
-                    await asyncio.sleep(_runlog.POLL_S)
+                if offset < page["size"]:
+                    pause_s = 0.0
+                else:
+                    pause_s = _runlog.POLL_S + (0.0 if data else pause_s * QUIET_BACKOFF)
+                    await asyncio.sleep(pause_s)
 
 
 async def log_urls(pool: Pool, within: float, run: str = "", token: int = 0) -> list[str]:
@@ -137,5 +147,22 @@ async def log_urls(pool: Pool, within: float, run: str = "", token: int = 0) -> 
         if type(error) is ApiError and not error.reason:  # an older node lacks the method
             return []
         raise
-    configured = pool.credentials.current().web if pool.credentials and found.stores else ()
-    return list(dict.fromkeys([*configured, *found.stores.values()]))
+    if not found.stores:
+        return []
+    from tocsin._transport.web import given_urls  # noqa: PLC0415 - few programs read logs
+
+    urls = list(found.stores.values())
+    if pool.credentials:
+        unnamed = (address for name, address in pool.nodes.items() if name == address)
+        urls = [*_beside(unnamed, urls), *pool.credentials.current().web, *urls]
+    return given_urls() or list(dict.fromkeys(urls))
+
+
+def _beside(endpoints: Iterable[str], advertised: list[str]) -> list[str]:
+    """The nodes' web port on each endpoint's host that is no node's, such as a load balancer.
+
+    These URLs are guesses, so they begin with `http://`: that accepts only a node's certificate.
+    """
+    hosts, ports = zip(*(split_address(url.partition("://")[2]) for url in advertised), strict=True)
+    others = [host for host, _ in map(split_address, endpoints) if host not in hosts]
+    return [f"http://{join_address(host, min(ports))}" for host in others]

@@ -8,39 +8,34 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import hashlib
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
-from tocsin._runlog import CHUNK_BYTES
-from tocsin._transport.web import WebClient
+from tocsin._runlog import CHUNK_BYTES, POLL_S
 from tocsin.errors import ApiError, NotAllowed, NotFound, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
-from tocsin_node.clock.clocks import HostClock
-from tocsin_node.runlogs.store import Holding, Store
+from tocsin_node.runlogs.calls import Calls, Peers, Shared
+from tocsin_node.runlogs.membership import Membership
+from tocsin_node.runlogs.store import Holding, Offset, Store
 
 COPIES = 2
-MEMBER_PATH = "/v1/logs/member/"
-MEMBER_TIMEOUT_S = 3.0
-MEMBER_CALLS_MAX = 32
+PATIENCE_S = 0.25  # for a node or member, if another one can answer in its place
+PUT_PATIENCE_S = 1.0
 RECHECK_S = 1.0  # how long a node's permission is reused
-CHECKS_MAX = 512
 UPLOAD_WAIT_S = 5.0  # for more output after an attempt has ended
 
-Offset = Annotated[int, Meta(ge=0, le=2**53)]
-Locate = Callable[[str, LocateLogRequest], Awaitable[LocateLogResponse]]
+Locate = Callable[..., Coroutine[Any, Any, LocateLogResponse]]  # as `Backend.call`
 
 
 class Position(Struct):
     run: Annotated[str, Meta(min_length=1, max_length=1024)]
     fencing_token: Annotated[int, Meta(ge=1, le=2**63 - 1)]
     offset: Offset = 0
+    waiting: bool = False  # for more output, so an answer that is one poll old will do
 
 
 class Chunk(Position):
@@ -79,18 +74,20 @@ class ClusterLogs:
         self, locate: Locate, ca: Callable[[], str], node_id: str | None, store: Store | None
     ) -> None:
         self._locate = locate
-        self._clock = HostClock()
-        self._ca = ca
         self._node_id = node_id
         self._store = store
-        self._web = WebClient(MEMBER_TIMEOUT_S)
-        # Not the default executor: members waiting for each other would leave no thread for files.
-        self._threads = ThreadPoolExecutor(MEMBER_CALLS_MAX, thread_name_prefix="log-member")
-        self._checks: OrderedDict[object, tuple[float, LocateLogResponse]] = OrderedDict()
+        self._peers = Peers(ca)
+        self._calls = Calls()
+        self._checks: Shared[LocateLogResponse] = Shared(self._calls)
+        self._polls: Shared[dict[str, Holding]] = Shared(self._calls)
+        self._overdue: dict[str, asyncio.Task[Any]] = {}  # a call that was not awaited, by member
 
     def close(self) -> None:
-        self._threads.shutdown(wait=False, cancel_futures=True)
-        self._web.close()
+        self._calls.close()
+        self._peers.close()
+
+    def follow(self, membership: Membership) -> None:
+        self._peers.web.allows_plain = lambda _: membership.upgrading
 
     async def admit(self, token: str) -> None:
         """Raises NotAllowed unless the token may read or write some log."""
@@ -101,18 +98,30 @@ class ClusterLogs:
         """Returns the number of copies made, which is at least one."""
         found = await self._check(token, chunk)
         members = ranked(found.key, found.stores)
-        members.sort(key=lambda member: self._web.failed_recently(found.stores[member]))
+        members.sort(key=lambda member: self._is_suspect(found, member))
         copies, problems = 0, []
-        while members and copies < COPIES:
-            asked, members = members[: COPIES - copies], members[COPIES - copies :]
-            calls = (self._ask(found, member, self.put, token, chunk) for member in asked)
-            for result in await asyncio.gather(*calls, return_exceptions=True):
-                if isinstance(result, Unavailable):
-                    problems.append(result.message)
-                elif isinstance(result, BaseException):
-                    raise result
-                else:
+        asked: dict[asyncio.Task[object], str] = {}
+        while copies < COPIES:
+            while members and copies + len(asked) < COPIES:
+                member = members.pop(0)
+                asked[self._calls.start(self._ask(found, member, self.put, token, chunk))] = member
+            if not asked:
+                break
+            # With one copy made, a slow member is replaced if another can take its place.
+            patience_s = PUT_PATIENCE_S if copies and members else None
+            done, _ = await asyncio.wait(
+                asked, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+            )
+            if not done:
+                task, member = asked.popitem()
+                self._overdue[member] = task
+            for task in done:
+                del asked[task]
+                try:
+                    task.result()
                     copies += 1
+                except Unavailable as error:
+                    problems.append(error.message)
         if not copies:
             raise Unavailable(f"no member can store the log: {'; '.join(problems)}")
         return copies
@@ -122,12 +131,15 @@ class ClusterLogs:
         running = not found.HasField("ended_duration")
         if found.excerpt_is_whole:
             return Page(len(found.excerpt), running, True, found.excerpt[at.offset :])
-        avoided = [name for name, url in found.stores.items() if self._web.failed_recently(url)]
-        held = await self._holdings(found, set(found.stores) - set(avoided), token, at)
+        if at.waiting:
+            held = await self._polls.get(found.key, POLL_S, lambda: self._poll(found, token, at))
+        else:
+            held = await self._poll(found, token, at)
         page = await self._merge(found, held, token, at)
         if page.missing or page.excerpt or page.cut_off:
             # Before reporting a loss, ask everyone: a chunk may have arrived between two answers.
-            held = await self._holdings(found, found.stores, token, at)
+            held = {}
+            await asyncio.gather(*(self._note(held, found, m, token, at) for m in found.stores))
             page = await self._merge(found, held, token, at)
         return page
 
@@ -160,18 +172,42 @@ class ClusterLogs:
             raise Unavailable("this web process stores no logs")
         return self._store
 
-    async def _holdings(
-        self, found: LocateLogResponse, members: Iterable[str], token: str, at: Position
-    ) -> dict[str, Holding]:
-        held = {}
+    def _is_suspect(self, found: LocateLogResponse, member: str) -> bool:
+        if member in self._overdue and not self._overdue[member].done():
+            return True
+        return self._peers.web.failed_recently(found.stores[member])
 
-        async def ask(member: str) -> None:
-            with contextlib.suppress(ApiError):
-                answer = await self._ask(found, member, self.holding, token, at)
-                held[member] = msgspec.convert(answer, Holding)
+    async def _poll(self, found: LocateLogResponse, token: str, at: Position) -> dict[str, Holding]:
+        """What the members hold. One member is not waited for, as each chunk has another copy."""
+        held: dict[str, Holding] = {}
+        members = [m for m in found.stores if not self._peers.web.failed_recently(found.stores[m])]
+        trusted = [member for member in members if not self._is_suspect(found, member)]
+        if trusted and len(found.stores) - len(trusted) < COPIES:
+            members = trusted
+        asked = {self._calls.start(self._note(held, found, m, token, at)): m for m in members}
+        while asked:
+            done, _ = await asyncio.wait(asked, timeout=PATIENCE_S)
+            for task in done:
+                del asked[task]
+                task.result()
+            is_complete = any(each.final_size is not None for each in held.values())
+            if is_complete or (held and len(found.stores) - len(held) < COPIES):
+                break
+        self._overdue |= {member: task for task, member in asked.items()}
+        return dict(held)
 
-        await asyncio.gather(*map(ask, members))
-        return held
+    async def _note(
+        self,
+        held: dict[str, Holding],
+        found: LocateLogResponse,
+        member: str,
+        token: str,
+        at: Position,
+    ) -> None:
+        """Adds a member's holding, unless it does not answer."""
+        with contextlib.suppress(ApiError):
+            answer = await self._ask(found, member, self.holding, token, at)
+            held[member] = msgspec.convert(answer, Holding)
 
     async def _merge(
         self, found: LocateLogResponse, held: dict[str, Holding], token: str, at: Position
@@ -210,25 +246,30 @@ class ClusterLogs:
         """Calls `put`, `holding` or `get` on a member."""
         if member == self._node_id:
             return await method(token, request)
-        url, path = found.stores[member], MEMBER_PATH + method.__name__
-        body, ca = msgspec.to_builtins(request), self._ca()
-        post = functools.partial(self._web.post, url, path, body, token=token, ca=ca)
-        return await asyncio.get_running_loop().run_in_executor(self._threads, post)
+        return await self._peers.call(found.stores[member], method.__name__, request, token)
 
     async def _check(self, token: str, at: Position) -> LocateLogResponse:
         """Asks a node whether the caller may write this chunk, or read at this position."""
-        write, now = isinstance(at, Chunk), self._clock.elapsed_ms() / 1000
-        key = (token, at.run, at.fencing_token, write)
-        if key in self._checks and now < self._checks[key][0]:
-            return self._checks[key][1]
-        request = LocateLogRequest(
-            run=at.run, fencing_token=at.fencing_token, write=write, stale_ok=True
-        )
-        found = await self.locate(token, request, confirm=False)
-        self._checks[key] = now + RECHECK_S, found
-        if len(self._checks) > CHECKS_MAX:
-            self._checks.popitem(last=False)
-        return found
+        write = isinstance(at, Chunk)
+
+        async def ask() -> LocateLogResponse:
+            request = LocateLogRequest(run=at.run, fencing_token=at.fencing_token, write=write)
+            return await self.locate(token, request, confirm=False)
+
+        return await self._checks.get((token, at.run, at.fencing_token, write), RECHECK_S, ask)
+
+    async def _locate_anywhere(self, token: str, request: LocateLogRequest) -> LocateLogResponse:
+        """Asks a follower, and this process's own node if the follower is slow."""
+        stale = LocateLogRequest(stale_ok=True)
+        stale.MergeFrom(request)
+        follower = self._calls.start(self._locate(token, stale))
+        await asyncio.wait([follower], timeout=PATIENCE_S)
+        if not follower.done() and self._node_id:
+            own = self._calls.start(self._locate(token, stale, node=self._node_id))
+            await asyncio.wait([follower, own], return_when=asyncio.FIRST_COMPLETED)
+            if own.done() and not own.exception():
+                return own.result()
+        return await follower
 
     async def locate(
         self, token: str, request: LocateLogRequest, *, confirm: bool
@@ -238,10 +279,9 @@ class ClusterLogs:
         Args:
             confirm: also ask the leader whether the attempt is still running, or still the latest.
         """
-        request.stale_ok, found = True, None
+        found = None
         with contextlib.suppress(NotFound, NotAllowed):
-            found = await self._locate(token, request)
-        request.stale_ok = False
+            found = await self._locate_anywhere(token, request)
         if found is None:
             return await self._locate(token, request)
         if confirm and not (request.fencing_token and found.HasField("ended_duration")):

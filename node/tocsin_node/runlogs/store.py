@@ -6,8 +6,9 @@
     <folder>/<key>/of-<hash>-<namespace>  empty; names the job and its namespace
     <folder>/<key>/failed      empty; the attempt did not succeed
 
-Logs only grow at their end, so a repeated or late chunk changes nothing. Names and sizes are the
-only metadata, so a crash leaves a shorter log and nothing to repair.
+Uploads only add to a log's end, so a repeated or late chunk changes nothing. Copies from other
+members also fill gaps. Names, sizes and times are the only metadata, so a crash leaves a shorter
+log and nothing inconsistent.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ import re
 import shutil
 import sys
 import threading
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Annotated
 
 import msgspec
+from msgspec import Meta
 
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 from tocsin.errors import InvalidArgument, NotAllowed, Unavailable
@@ -33,8 +37,12 @@ from tocsin_node.runlogs.index import Entry, LogIndex
 ABOVE_RAFT_MARGIN_BYTES = 1024**3
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
+FULL = 0.99  # of a limit; from there on, a copy displaces another log
 
 _KEY = re.compile(r"[0-9a-f]{64}")
+
+Key = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+Offset = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 @dataclass(frozen=True)
@@ -63,6 +71,20 @@ class Holding(msgspec.Struct):
         return self.segments[-1][1] if self.segments else 0
 
 
+class Copy(msgspec.Struct):
+    """A part of another member's log. The names become file names; see `Holding`."""
+
+    key: Key
+    owner: Annotated[str, Meta(pattern=r"\Aby-[0-9a-f]{32}\Z")]
+    namespace: Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._-]{0,128}\Z")]
+    job: Annotated[str, Meta(pattern=r"\A[0-9a-f]{0,16}\Z")]
+    failed: bool
+    idle_s: Annotated[float, Meta(ge=-1e9, le=1e9)]
+    offset: Offset = 0
+    data: Annotated[bytes, Meta(max_length=CHUNK_BYTES)] = b""
+    last: bool = False
+
+
 class Store:
     """Keeps logs within their limits by deleting from the namespace that holds the most."""
 
@@ -74,6 +96,17 @@ class Store:
         self._lock = threading.Lock()
         self._index = LogIndex()
         self._is_loaded = False
+        self._is_sorted = True  # copies arrive in any order of age
+
+    def count(self) -> int:
+        with self._lock:
+            self._load()
+            return self._index.counts.total
+
+    def newest_first(self) -> list[str]:
+        with self._lock:
+            self._load()
+            return list(reversed(self._index.entries))
 
     def append(
         self,
@@ -87,22 +120,65 @@ class Store:
         failed: bool = False,
     ) -> None:
         """Stores a chunk of a log of `job`. Raises Unavailable if the disk cannot take it."""
-        try:
-            with self._lock:
-                self._load()
-                if shutil.disk_usage(self._folder.parent).free - len(data) < self._free_min:
-                    raise Unavailable("less than 1 GiB is free above raft.disk_min_free")
-                try:
-                    held = self._open(key, principal, job)
-                    if held.final_size is None:
-                        if failed:
-                            (self._path(key) / "failed").touch()
-                        self._append(key, held, offset, data, last)
-                finally:
-                    self._index.put(key, _entry(self._cut_middle(key)))
-                self._evict()
-        except OSError as error:
-            raise Unavailable(f"cannot write the log: {error.strerror}") from error
+        with self._writing(key, len(data)):
+            owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
+            digest = hashlib.sha256(job.encode()).hexdigest()[:16]
+            held = self._open(key, owner, digest, namespace_of(job))
+            if held.final_size is None:
+                if failed:
+                    (self._path(key) / "failed").touch()
+                start = max(offset, held.end)
+                self._write(key, held, start, data[start - offset :])
+                if last:
+                    (self._path(key) / f"end-{max(start, offset + len(data))}").touch()
+
+    def fill(self, copy: Copy) -> None:
+        """Stores what is missing here of another member's copy, and keeps the log's age."""
+        path, end = self._path(copy.key), copy.offset + len(copy.data)
+        with self._writing(copy.key, len(copy.data)):
+            held = self._open(copy.key, copy.owner, copy.job, copy.namespace)
+            for low, high in _outside(copy.offset, end, held.segments):
+                self._write(copy.key, held, low, copy.data[low - copy.offset : high - copy.offset])
+            if copy.failed:
+                (path / "failed").touch()
+            if copy.last and held.final_size is None and end >= held.end:
+                (path / f"end-{end}").touch()
+            idle_s = copy.idle_s if held.idle_s is None else min(copy.idle_s, held.idle_s)
+            written_s = self._clock.wall_ms() / 1000 - max(0.0, idle_s)
+            for file in path.iterdir():
+                os.utime(file, (written_s, written_s))
+            self._is_sorted = False
+
+    def gaps(self, own: Holding, other: Holding) -> list[tuple[int, int]]:
+        """The ranges that another member lacks and would keep. An empty one stands for the end."""
+        size, unwanted = max(own.end, other.end), list(other.segments)
+        tail = size - self._limits.tail_bytes
+        if self._limits.head_bytes < tail:
+            unwanted.append((self._limits.head_bytes, tail + -tail % self._limits.segment_bytes))
+        if other.final_size is not None:
+            unwanted.append((other.final_size, size))
+        gaps = [gap for segment in own.segments for gap in _outside(*segment, unwanted)]
+        end, last = own.final_size, gaps[-1][1] if gaps else None
+        if end is not None and other.final_size is None and other.end <= end != last:
+            gaps.append((end, end))
+        return gaps
+
+    def idle_s_max(self) -> float:
+        """The age up to which copies are welcome. They displace only logs that are older."""
+        with self._lock:
+            self._load()
+            if not self._has_room(CHUNK_BYTES):
+                return -1e9
+            index, limits = self._index, self._limits
+            for held, limit in ((index.sizes, limits.total_bytes), (index.counts, limits.logs)):
+                if held.total >= FULL * limit:
+                    victim = index.entries[index.victim(held)]
+                    return self._clock.wall_ms() / 1000 - victim.written_s
+            return limits.age_s
+
+    def holdings(self, keys: Iterable[str]) -> dict[str, Holding]:
+        """Leaves out the logs that this member does not have."""
+        return {key: held for key in keys if (held := self.holding(key)).owner}
 
     def holding(self, key: str) -> Holding:
         found, times = Holding(), []
@@ -140,6 +216,7 @@ class Store:
     def expire(self) -> None:
         with self._lock:
             self._load()
+            self._sort()
             while key := self._index.oldest():
                 idle_s = self.holding(key).idle_s
                 if idle_s is not None and idle_s < self._limits.age_s:
@@ -150,35 +227,49 @@ class Store:
         assert _KEY.fullmatch(key), "a key is a SHA-256 that a node computed"
         return self._folder / key
 
-    def _open(self, key: str, principal: str, job: str) -> Holding:
-        """Creates a log, or checks that it is the principal's."""
+    def _has_room(self, size: int) -> bool:
+        return shutil.disk_usage(self._folder.parent).free - size >= self._free_min
+
+    @contextlib.contextmanager
+    def _writing(self, key: str, size: int) -> Iterator[None]:
+        try:
+            with self._lock:
+                self._load()
+                if not self._has_room(size):
+                    raise Unavailable("less than 1 GiB is free above raft.disk_min_free")
+                try:
+                    yield
+                finally:
+                    self._index.put(key, self._entry(self._cut_middle(key)))
+                self._evict()
+        except OSError as error:
+            raise Unavailable(f"cannot write the log: {error.strerror}") from error
+
+    def _open(self, key: str, owner: str, job: str, namespace: str) -> Holding:
+        """Creates a log, or checks that it is the owner's."""
         path, held = self._path(key), self.holding(key)
-        owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
         if not held.owner:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             path.mkdir(exist_ok=True)
             (path / owner).touch()
         elif held.owner != owner:
             raise NotAllowed("the log belongs to another principal", reason="PERMISSION_DENIED")
-        if not held.job:
-            digest = hashlib.sha256(job.encode()).hexdigest()[:16]
-            (path / f"of-{digest}-{namespace_of(job)}").touch()
+        if job and not held.job:
+            (path / f"of-{job}-{namespace}").touch()
         return held
 
-    def _append(self, key: str, held: Holding, offset: int, data: bytes, last: bool) -> None:
-        path = self._path(key)
+    def _write(self, key: str, held: Holding, offset: int, data: bytes) -> None:
+        """Writes a range of which no byte is stored yet."""
         if len(held.segments) >= SEGMENTS_MAX:
             raise InvalidArgument("the log has too many gaps", reason="INVALID_ARGUMENT")
-        position, step = max(offset, held.end), self._limits.segment_bytes
+        starts = {end: start for start, end in held.segments}
+        position, step = offset, self._limits.segment_bytes
         while position < offset + len(data):
-            continues = position == held.end and position % step
-            start = held.segments[-1][0] if continues else position
+            start = starts.get(position, position) if position % step else position
             part = data[position - offset :][: step - position % step]
-            with (path / str(start)).open("ab") as file:
+            with (self._path(key) / str(start)).open("ab") as file:
                 file.write(part)
             position += len(part)
-        if last:
-            (path / f"end-{position}").touch()
 
     def _cut_middle(self, key: str) -> Holding:
         held = self.holding(key)
@@ -207,14 +298,26 @@ class Store:
             _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
         ):
             held = self.holding(key)
-            found.append((self._clock.wall_ms() / 1000 - (held.idle_s or 0.0), key, _entry(held)))
-        for _, key, entry in sorted(found):
-            self._index.put(key, entry)
+            found.append((key, self._entry(held)))
+        self._index = LogIndex(found)
         self._is_loaded = True
 
+    def _sort(self) -> None:
+        if not self._is_sorted:
+            self._index, self._is_sorted = LogIndex(self._index.entries.items()), True
 
-def _entry(held: Holding) -> Entry:
-    blocks = 1 + sum(-((start - end) // BLOCK_BYTES) for start, end in held.segments)
-    return Entry(
-        BLOCK_BYTES * blocks, sys.intern(held.namespace), sys.intern(held.job), held.failed
-    )
+    def _entry(self, held: Holding) -> Entry:
+        blocks = 1 + sum(-((start - end) // BLOCK_BYTES) for start, end in held.segments)
+        written_s = self._clock.wall_ms() / 1000 - (held.idle_s or 0.0)
+        names = sys.intern(held.namespace), sys.intern(held.job)
+        return Entry(BLOCK_BYTES * blocks, *names, held.failed, written_s)
+
+
+def _outside(start: int, end: int, ranges: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    """The parts of a range that lie in none of the others."""
+    for low, high in sorted(ranges):
+        if start < min(low, end):
+            yield start, min(low, end)
+        start = max(start, high)
+    if start < end:
+        yield start, end

@@ -31,7 +31,7 @@ class LogService(ServiceBase):
 def _locate(
     replica: Replica, request: log_pb2.LocateLogRequest, caller: Caller
 ) -> log_pb2.LocateLogResponse:
-    response = log_pb2.LocateLogResponse(stores=_stores(replica), principal=caller.name)
+    response = log_pb2.LocateLogResponse(stores=log_stores(replica), principal=caller.name)
     if not request.run:
         return response
     faults, state, token = Violations(), replica.state, request.fencing_token
@@ -62,7 +62,7 @@ def _locate(
     return response
 
 
-def _stores(replica: Replica) -> dict[str, str]:
+def log_stores(replica: Replica) -> dict[str, str]:
     """Leaves out a networked node's loopback address, which on other hosts is someone else's."""
     members, listed = replica.engine.members, replica.config.web_urls()
     return {

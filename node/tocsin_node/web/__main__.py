@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import os
 import signal
 import sys
 from pathlib import Path
 
+import msgspec
 from starlette.applications import Starlette
 
 from tocsin_node.config import ConfigError, UnknownNode, load
+from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.security.certs import CertificateError
@@ -34,11 +37,19 @@ def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
 
 
 def _report_ready(app: Starlette) -> None:
-    loop = asyncio.get_running_loop()
+    loop, partial = asyncio.get_running_loop(), b""
 
     def stop() -> None:
         loop.remove_reader(sys.stdin)
         signal.raise_signal(signal.SIGTERM)
+
+    def read_membership() -> None:
+        nonlocal partial
+        if not (data := os.read(sys.stdin.fileno(), 65536)):
+            stop()
+        *lines, partial = (partial + data).split(b"\n")
+        for line in lines:
+            app.state.node_link.update(msgspec.json.decode(line, type=Membership))
 
     async def report_alarms() -> None:
         last = ""
@@ -47,7 +58,8 @@ def _report_ready(app: Starlette) -> None:
                 print(last := alarm, flush=True)
             await asyncio.sleep(ALARM_POLL_S)
 
-    loop.add_reader(sys.stdin, stop)
+    app.state.node_link.on_handed_over = stop
+    loop.add_reader(sys.stdin, read_membership)
     print(flush=True)
     app.state.alarm_task = keep_running(report_alarms, "reporting alarms to the node")
 

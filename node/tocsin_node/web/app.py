@@ -13,6 +13,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from tocsin.errors import ApiError
+from tocsin_node.runlogs.membership import NodeLink
 from tocsin_node.web import api, logs, pages, sessions
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
@@ -39,6 +40,7 @@ def create_app(settings: Settings) -> Starlette:
     app.state.settings = settings
     app.state.backend = Backend(settings)
     app.state.links = sessions.LoginLinks()
+    app.state.node_link = NodeLink()
     app.state.log_followers = logs.Followers()
     app.state.quorum = Quorum()
     return app

@@ -20,12 +20,14 @@ from starlette.routing import Route
 
 from tocsin._log_chunk import LogChunk
 from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, POLL_S, READ_PATH
-from tocsin.errors import Overloaded
+from tocsin.errors import Overloaded, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
-from tocsin_node.runlogs.cluster import MEMBER_PATH, Chunk, ClusterLogs, Offset, Position
-from tocsin_node.runlogs.store import Store
+from tocsin_node.runlogs.calls import MEMBER_PATH
+from tocsin_node.runlogs.cluster import Chunk, ClusterLogs, Position
+from tocsin_node.runlogs.repair import Repair, Survey
+from tocsin_node.runlogs.store import Copy, Offset, Store
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.runtime.turns import Turns
 from tocsin_node.web import events, guards
@@ -85,26 +87,34 @@ class Followers:
 
 @contextlib.asynccontextmanager
 async def running(app: Starlette) -> AsyncIterator[None]:
-    """Provides `app.state.logs`, and deletes expired logs meanwhile."""
+    """Provides `app.state.logs`, and deletes expired logs and repairs copies meanwhile."""
     settings: Settings = app.state.settings
-    store, expiry = None, None
-    if config := settings.config:
-        folder = config.node_data_dir(settings.node_id) / "logs"
-        store = Store(folder, config.raft.disk_min_free_bytes)
-        expiry = keep_running(lambda: _expire(store), "deleting expired run logs")
-    app.state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
-    app.state.logs = ClusterLogs(
-        app.state.backend.call,
-        lambda: settings.ca().decode() if settings.ca else "",
-        settings.node_id or None,
-        store,
-    )
-    try:
+    state, store = app.state, None
+
+    def ca() -> str:
+        return settings.ca().decode() if settings.ca else ""
+
+    with contextlib.ExitStack() as cleanup:
+        state.log_repair = None
+        if config := settings.config:
+            folder = config.node_data_dir(settings.node_id) / "logs"
+            store = own = Store(folder, config.raft.disk_min_free_bytes)
+            state.log_repair = repair = Repair(settings.node_id, own, ca)
+            cleanup.callback(repair.close)
+            cleanup.callback(keep_running(lambda: _expire(own), "deleting expired run logs").cancel)
+            cleanup.callback(keep_running(lambda: _repair(app), "repairing run logs").cancel)
+        state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
+        state.logs = ClusterLogs(state.backend.call, ca, settings.node_id or None, store)
+        cleanup.callback(state.logs.close)
+        state.node_link.listen(state.logs.follow)
+        if state.log_repair:
+            state.node_link.listen(state.log_repair.follow)
         yield
-    finally:
-        app.state.logs.close()
-        if expiry:
-            expiry.cancel()
+
+
+async def _repair(app: Starlette) -> None:
+    await app.state.log_repair.run()
+    app.state.node_link.on_handed_over()
 
 
 async def _expire(store: Store) -> None:
@@ -154,7 +164,8 @@ async def _chunks(
         at.offset += len(page.data) + page.missing
         if page.done or (page.running and not follow and at.offset >= first_size):
             return
-        if at.offset >= page.size:
+        at.waiting = at.offset >= page.size
+        if at.waiting:
             await asyncio.sleep(POLL_S)
 
 
@@ -186,18 +197,46 @@ def _call(
         token, state = token_of(request), request.app.state
         await state.logs.admit(token)  # first, so that strangers cannot occupy the slots
         async with state.log_slots[path].slot(token):
-            try:
-                async with asyncio.timeout(BODY_TIMEOUT_S):
-                    body = await guards.read_body(request, 2 * CHUNK_BYTES)
-                argument = msgspec.json.decode(body, type=kind)
-            except TimeoutError:
-                raise HTTPException(408, "the request body did not arrive in time") from None
-            except (msgspec.DecodeError, ValueError, RecursionError) as error:
-                raise HTTPException(400, f"invalid request: {error}") from None
-            result = await method(state.logs, token, argument)
-        return Response(msgspec.json.encode(result), media_type="application/json")
+            return _json(await method(state.logs, token, await _argument(request, kind)))
 
     return Route(path, endpoint, methods=["POST"])
+
+
+def _repair_call(
+    name: str, kind: type, method: Callable[[Repair, Any], Awaitable[object]]
+) -> Route:
+    async def endpoint(request: Request) -> Response:
+        repair = _own_repair(request)
+        await repair.admit(token_of(request))
+        return _json(await method(repair, await _argument(request, kind)))
+
+    return Route(MEMBER_PATH + name, endpoint, methods=["POST"])
+
+
+async def _identity(request: Request) -> Response:
+    return _json(_own_repair(request).identity())
+
+
+def _own_repair(request: Request) -> Repair:
+    repair: Repair | None = request.app.state.log_repair
+    if repair is None:
+        raise Unavailable("this web process stores no logs")
+    return repair
+
+
+async def _argument(request: Request, kind: type) -> Any:
+    try:
+        async with asyncio.timeout(BODY_TIMEOUT_S):
+            body = await guards.read_body(request, 2 * CHUNK_BYTES)
+        return msgspec.json.decode(body, type=kind)
+    except TimeoutError:
+        raise HTTPException(408, "the request body did not arrive in time") from None
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise HTTPException(400, f"invalid request: {error}") from None
+
+
+def _json(result: object) -> Response:
+    return Response(msgspec.json.encode(result), media_type="application/json")
 
 
 ROUTES = [
@@ -207,4 +246,7 @@ ROUTES = [
     _call(MEMBER_PATH + "put", Chunk, ClusterLogs.put),
     _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
     _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
+    Route(MEMBER_PATH + "identity", _identity, methods=["POST"]),
+    _repair_call("inventory", Survey, Repair.inventory),
+    _repair_call("copy", Copy, Repair.copy),
 ]

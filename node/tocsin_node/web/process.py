@@ -4,6 +4,9 @@ Pages are not served in the node's process, where a slow one would delay Raft he
 prints a first line: empty once it listens, or else the reason why it cannot. Each later line is its
 alarm about log followers, empty when that ends. Its failure raises an alarm but never stops the
 node.
+
+The node writes the membership to the child's stdin, one line of JSON for each change. Once the node
+is removed, the child hands over its run logs and exits.
 """
 
 from __future__ import annotations
@@ -13,19 +16,27 @@ import contextlib
 import logging
 import sys
 from asyncio.subprocess import PIPE
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+
+import msgspec
 
 from tocsin_node.config import Config
+from tocsin_node.runlogs.membership import Membership
+from tocsin_node.runtime.tasks import keep_running
 
 RESTART_MIN_S = 1.0
 RESTART_MAX_S = 60.0
 STOP_S = 3.0
+MEMBERSHIP_POLL_S = 0.5
 
 log = logging.getLogger("tocsin_node.web_process")
 
 
 class WebProcess:
-    def __init__(self, config: Config, node_id: str) -> None:
+    def __init__(
+        self, config: Config, node_id: str, membership: Callable[[], Membership] = Membership
+    ) -> None:
+        self._membership = membership
         self._node = config.node(node_id)
         level = logging.getLevelName(log.getEffectiveLevel())
         self._arguments = str(config.path), node_id, str(config.data_dir), level
@@ -41,12 +52,16 @@ class WebProcess:
             yield self._follower_alarm
 
     async def supervise(self) -> None:
-        """Runs until cancelled. Returns at once if the node has no `web:` address."""
+        """Runs until a removed node has handed over. Returns at once without a `web:` address."""
         while self._node.web_address:
             try:
                 reason = await self._run_once()
             except OSError as error:
                 reason = str(error)
+            if self._membership().removed:
+                if reason != "exit code 0":
+                    log.warning("cannot hand over the run logs: %s", reason)
+                return
             self._problem = f"the web process of node {self._node.id} is down: {reason}"
             log.warning("%s; restarting it in %g s", self._problem, self._pause_s)
             await asyncio.sleep(self._pause_s)
@@ -57,8 +72,10 @@ class WebProcess:
         child = await asyncio.create_subprocess_exec(
             *command, stdin=PIPE, stdout=PIPE, start_new_session=True
         )
-        assert child.stdin is not None
+        stdin = child.stdin
+        assert stdin is not None
         assert child.stdout is not None
+        informing = keep_running(lambda: self._inform(stdin), "informing the web process")
         try:
             line = await child.stdout.readline()
             if line == b"\n":
@@ -69,6 +86,7 @@ class WebProcess:
             code = await child.wait()
             return line.decode(errors="replace").strip() or f"exit code {code}"
         finally:
+            informing.cancel()
             self._follower_alarm = ""
             with contextlib.suppress(ProcessLookupError):
                 child.terminate()
@@ -76,4 +94,12 @@ class WebProcess:
                     await asyncio.wait_for(child.wait(), STOP_S)
                 except TimeoutError:
                     child.kill()
-            child.stdin.close()
+            stdin.close()
+
+    async def _inform(self, stdin: asyncio.StreamWriter) -> None:
+        sent = None
+        while not stdin.is_closing():
+            if (membership := self._membership()) != sent:
+                stdin.write(msgspec.json.encode(membership) + b"\n")
+                sent = membership
+            await asyncio.sleep(MEMBERSHIP_POLL_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import signal
 import socket
 import ssl
@@ -16,10 +17,11 @@ from starlette.applications import Starlette
 
 from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.runtime.listening import listen
-from tocsin_node.runtime.tasks import essential
+from tocsin_node.runtime.tasks import essential, keep_running
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.reloading import NodeCertificates, Reloaded
 from tocsin_node.security.settling import read_settled
+from tocsin_node.web import optional_tls
 from tocsin_node.web.app import create_app
 from tocsin_node.web.settings import Settings
 
@@ -73,7 +75,9 @@ async def serving(
     )
     config.load()
     config.ssl = _tls(settings.certificates, browser) if settings.tls else None
-    server = _Server(config)
+    server, node = _Server(config), settings.certificates
+    if node is not None and not settings.tls:
+        server.optional_tls = _tls(node, None)
     polls = [each.follow() for each in (settings.certificates, browser) if each]
     task = essential(server.serve([listener]), "serving HTTP", on_fatal)
     try:
@@ -84,9 +88,44 @@ async def serving(
         server.should_exit = True
         with listener:
             await task
+            if server.is_accepting:  # uvicorn skips its shutdown if it is stopped while it starts
+                await server.shutdown()
 
 
 class _Server(uvicorn.Server):
+    optional_tls: ssl.SSLContext | None = None  # for clients that ask for it on a plain port
+    _accepting: asyncio.Task[None] | None = None
+
+    @property
+    def is_accepting(self) -> bool:
+        return self._accepting is not None and not self._accepting.done()
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        if (context := self.optional_tls) is None or not sockets:
+            await super().startup(sockets)
+            return
+        await super().startup([])
+        protocol: Any = self.config.http_protocol_class
+        create = functools.partial(
+            protocol,
+            config=self.config,
+            server_state=self.server_state,
+            app_state=self.lifespan.state,
+        )
+        sockets[0].listen(self.config.backlog)
+        accept = functools.partial(optional_tls.accept, sockets[0], create, context)
+        self._accepting = keep_running(accept, "accepting web connections")
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        if self._accepting is not None and self._accepting.cancel():
+            await asyncio.wait([self._accepting])
+        connections: set[Any] = self.server_state.connections
+        for each in list(connections):
+            # Closing a TLS connection would wait for its client, which does not read while idle.
+            if each.scheme == "https" and (each.cycle is None or each.cycle.response_complete):
+                each.transport.abort()
+        await super().shutdown(sockets)
+
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
         yield  # The caller of `serving` decides when to stop.

@@ -1,0 +1,32 @@
+"""What a node tells its web process, which has no token with which to ask."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+
+class Membership(Struct, frozen=True):
+    stores: dict[str, str] = {}  # web URLs by node id
+    removed: bool = False  # this node is no longer a member
+    upgrading: bool = False  # members may run release 0.2.0, which has no TLS on loopback
+
+
+class NodeLink:
+    """The web process's end of the link to its node."""
+
+    def __init__(self) -> None:
+        self.on_handed_over: Callable[[], object] = lambda: None
+        self._membership = Membership()
+        self._listeners: list[Callable[[Membership], None]] = []
+
+    def listen(self, listener: Callable[[Membership], None]) -> None:
+        """Calls the listener now, and after each update."""
+        self._listeners.append(listener)
+        listener(self._membership)
+
+    def update(self, membership: Membership) -> None:
+        self._membership = membership
+        for listener in self._listeners:
+            listener(membership)
