@@ -17,7 +17,7 @@ _FORMATTING = re.compile(r"\x1b(?:\[(?:[0-9;:]{0,64}m|[012]?K|\?25[hl])|\(B)")
 _UNFINISHED = re.compile(r"\x1b(?:\[[0-9;:?]{0,64}|\()?\Z")
 _UNFINISHED_CHARS_MAX = 66
 # Not printable to Python, but part of ordinary text: spaces, and the joiners of scripts and emoji.
-_ORDINARY = "\n\t\xa0\u2009\u200c\u200d\u202f\u3000"
+ORDINARY = "\n\t\xa0\u2009\u200c\u200d\u202f\u3000"
 _PIECE_CHARS = 64 * 1024
 
 
@@ -48,7 +48,7 @@ class Renderer:
             text = "\n".join([line[2] for line in lines])
         if text:
             self._in_line = not text.endswith("\n")
-        return "\r" * replaces + escape(text, keep=_ORDINARY)
+        return "\r" * replaces + escape(text, keep=ORDINARY)
 
 
 def render(text: str) -> str:

@@ -34,10 +34,10 @@ async def page(console_errors):
         browser = await playwright.chromium.launch(
             executable_path=chromium, args=[*FLAGS.split(), LOOPBACK_ONLY]
         )
-        page = await browser.new_page()
-        page.on("pageerror", lambda error: console_errors.append(str(error)))
-        page.on("console", lambda line: line.type == "error" and console_errors.append(line.text))
-        yield page
+        tabs = await browser.new_context()
+        tabs.on("weberror", lambda error: console_errors.append(str(error.error)))
+        tabs.on("console", lambda line: line.type == "error" and console_errors.append(line.text))
+        yield await tabs.new_page()
         await browser.close()
 
 

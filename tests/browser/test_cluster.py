@@ -48,7 +48,7 @@ async def test_create_follow_fix_and_fail_over(cluster, page, inspect, click, tm
     await inspect("empty")
 
     command = f"""cd {tmp_path}
-printf 'exporting {MARKUP} \\033[31m\\n'
+printf 'exporting {MARKUP} \\033[2J\\n'
 until test -e proceed; do sleep 0.1; done
 cat invoices.csv"""
     await click("New job", "link")
@@ -63,7 +63,7 @@ cat invoices.csv"""
     await expect(page.locator("#heading")).to_contain_text(MARKUP)
 
     await click("Trigger")
-    await expect(log).to_contain_text(f"exporting {MARKUP} ^[[31m")
+    await expect(log).to_contain_text(f"exporting {MARKUP} \\x1b[2J")
     await expect(heading).to_contain_text("Running")
     (tmp_path / "proceed").touch()
     await expect(log).to_contain_text("No such file")

@@ -90,6 +90,20 @@ async def test_events_keep_characters_whole_and_resume(site):
     assert headers[b"content-disposition"] == b'attachment; filename="red_job_manual-1.1.log"'
 
 
+async def test_rendering_spans_chunks_and_is_off_by_default(site):
+    first, second = b"\x1b[31m10%\x1b[", b"0m\r99%\n\x1b[2J\x1b"
+    await append(site, 0, first)
+    async with site.open(f"{LOG}&format=events&follow=1&render=1") as response:
+        live = events_of(response)
+        assert (await anext(live))[2]["text"] == "10%"
+        await append(site, len(first), second, last=True)
+        await site.session.report(items=[{"lease": site.lease, "error": {"message": "boom"}}])
+        rest = [data["text"] async for name, _, data in live if name == "output"]
+    assert rest == ["\r99%\n\\x1b[2J", "\\x1b"]
+    assert (await site.http(f"{LOG}&render=1")).content == b"99%\n\\x1b[2J\\x1b"
+    assert (await site.http(LOG)).content == first + second
+
+
 async def test_a_stale_attempt_cannot_overwrite_its_successor(site):
     await site.session.report(items=[{"lease": site.lease, "error": {"message": "boom"}}])
     assert [(c.data, c.excerpt) async for c in site.client.read_log(RUN)] == [(b"boom", True)]

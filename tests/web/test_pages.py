@@ -9,13 +9,25 @@ import pytest
 
 from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
-from tocsin import Cron, Every, Job, Permanent, Worker
+from tocsin import Cron, Every, Job, Notify, Permanent, Worker
 from tocsin._specs.job_words import document_of
 from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.service import runs
+from tocsin_node.service._filters import run_filter
 from tocsin_node.web.pages import frame
 from tocsin_node.web.pages.job_form import form_of, job_of
 
-LISTS = ("/", "/jobs", "/jobs?q=report", "/runs", "/forecast", "/queues", "/usage", "/cluster")
+LISTS = (
+    "/",
+    "/jobs",
+    "/jobs?q=report",
+    "/runs",
+    "/runs?q=Broken+REPORT",
+    "/forecast",
+    "/queues",
+    "/usage",
+    "/cluster",
+)
 HOSTILE = "<i x='\">{{7*7}}"
 FORM = {"job": "red/new", "queue": "red", "what": "handler", "handler": "h"}
 
@@ -84,8 +96,36 @@ async def test_roles_decide_what_is_shown_and_offered(web):
     assert "report" not in await text_of(web, "/queues", token=monitor)
 
 
+async def test_calendars_and_subscriptions_follow_roles(web):
+    hook = b'{"webhook": {"url": "https://hooks.example.com/secret"}}'
+    for team in ("red", "blue"):
+        await web.teams.root.call(
+            "CreateCalendar", calendar={"name": f"{team}/noon", "crons": ["* 12 * * *"]}
+        )
+        await web.client.apply_job(
+            Job(name=f"{team}/pager", handler="notify", queue=team, payload=hook, notify=Notify())
+        )
+    for role, shown in (("viewer:red", False), ("editor:red", True)):
+        token = (await web.teams.user(role)).secret
+        paths = "/calendars", "/calendars/red/noon", "/subscriptions", "/jobs/red/pager"
+        text = "".join([await text_of(web, path, token=token) for path in paths])
+        assert "blue" not in text
+        for word in ("hooks.example.com", "DeleteCalendar", "Send a test"):
+            assert (word in text) is shown, (role, word)
+        await text_of(web, "/calendars/blue/noon", status=403, token=token)
+        assert "red/report" not in await text_of(web, "/runs?q=confidential", token=token)
+
+
+async def test_runs_are_listed_by_a_node_that_cannot_filter_deliveries(web, monkeypatch):
+    def old(text, faults):
+        return run_filter(text.replace("delivery=", "unknown="), faults)
+
+    monkeypatch.setattr(runs, "run_filter", old)
+    assert "red/report" in await text_of(web, "/runs")
+
+
 async def test_markup_and_escapes_stay_text(web):
-    paths = "/", "/jobs", *pages_of("red"), "/jobs/red/report/edit"
+    paths = "/", "/jobs", "/runs", *pages_of("red"), "/jobs/red/report/edit"
     texts = [await text_of(web, path) for path in paths]
     texts.append(await text_of(web, "/editor/review", FORM | {"description": HOSTILE}))
     for text in texts:
@@ -101,6 +141,8 @@ async def test_bad_parameters_are_no_server_errors(web):
     for path in (
         "/jobs",
         "/runs",
+        "/calendars",
+        "/subscriptions",
         "/usage",
         "/access",
         *pages_of("red"),

@@ -67,12 +67,13 @@ JobTest = Callable[[Job, State], bool]
 QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
-    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, and created, due, nominal "
-    "or ended with <, <=, > or >= and a time such as 2026-11-29T07:00:00Z"
+    "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, text=, delivery=true or "
+    "false, and created, due, nominal or ended with <, <=, > or >= and a time such as "
+    "2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
-    "job=, namespace=, queue=, handler=, key=, result=, label.{key}=, and paused, finished, alert "
-    "or dead_letters with =true or =false"
+    "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
+    "finished, alert, dead_letters or subscription with =true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -107,11 +108,14 @@ class _Term:
 
 def run_filter(text: str, faults: Violations) -> RunFilter:
     """Reads a filter of runs; see `RUN_TERMS`."""
-    tests = []
+    tests, words = [], set()
     for term in _terms(text, faults, RUN_TERMS):
-        test = _run_test(term, faults)
-        if test is not None:
+        if term.key == "text" and term.operator == "=" and term.value:
+            words.add(term.value.casefold())
+        elif (test := _run_test(term, faults)) is not None:
             tests.append(test)
+    if words:
+        tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
     return RunFilter(tuple(tests))
 
 
@@ -137,6 +141,12 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
     return lambda gate: all(flag(gate) is value for flag, value in wanted)
 
 
+def _run_text(run: Run, spec: JobSpec) -> str:
+    """What `text=` searches. Error messages are left out, because viewers may not read them."""
+    kind = run.attempts[-1].error_kind if run.attempts else ""
+    return " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind))).casefold()
+
+
 def _run_test(term: _Term, faults: Violations) -> RunTest | None:
     key, value = term.key, term.value
     if key in _TIMES:
@@ -150,6 +160,8 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
     if key == LABEL:
         return lambda run, spec: (term.label, value) in spec.labels
     if term.operator == "=":
+        if key == "delivery" and value in ("true", "false"):
+            return lambda run, spec: (spec.notify is not None) is (value == "true")
         if key == "job" and (name := _job(value)):
             return lambda run, spec: run.job == name
         if key == "namespace" and NAME_PART.fullmatch(value):
@@ -199,6 +211,8 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
             return lambda job, state: job.spec.queue == value
         if key == "handler" and HANDLER.fullmatch(value):
             return lambda job, state: job.spec.handler == value
+        if key == "calendar" and (name := _job(value)):
+            return lambda job, state: name in job.spec.exclusions
         if key == "key" and CONCURRENCY_KEY.fullmatch(value):
             return lambda job, state: job.spec.concurrency_key == value
     _unknown(str(term), JOB_TERMS, faults)
@@ -207,6 +221,7 @@ def _job_test(term: _Term, faults: Violations) -> JobTest | None:
 
 _JOB_FLAGS: Mapping[str, JobTest] = {
     "paused": lambda job, state: job.paused,
+    "subscription": lambda job, state: job.template.notify is not None,
     "finished": lambda job, state: job.finished,
     "alert": lambda job, state: state.alerts.has(job.name),
     "dead_letters": lambda job, state: job.name in state.failed,

@@ -18,6 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from tocsin._display import Renderer
 from tocsin._log_chunk import LogChunk
 from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, POLL_S, READ_PATH
 from tocsin.errors import Overloaded, Unavailable
@@ -51,6 +52,7 @@ class Query(msgspec.Struct, forbid_unknown_fields=True):
     tail: Annotated[Offset, Meta(description="Start this many bytes before the end.")] = 0
     follow: Annotated[bool, Meta(description="Continue until the attempt ends.")] = False
     download: Annotated[bool, Meta(description="Have a browser save the log.")] = False
+    render: Annotated[bool, Meta(description="Drop colours and write out control codes.")] = False
     format: Literal["text", "events"] = "text"
 
 
@@ -145,10 +147,11 @@ async def _read(request: Request) -> Response:
     chunks = _chunks(logs, token, at, query.follow or found.HasField("ended_duration"))
     followers: Followers = request.app.state.log_followers
     if query.format == "events":
-        return await events.stream(followers.count(found, _events(chunks)))
+        return await events.stream(followers.count(found, _events(chunks, query.render)))
     file = re.sub(r"[^A-Za-z0-9._-]", "_", f"{found.run}.{found.attempt}.log")
     headers = {"Content-Disposition": f'attachment; filename="{file}"'} if query.download else {}
-    parts = followers.count(found, (bytes(chunk) async for chunk in chunks))
+    raw = (bytes(chunk) async for chunk in chunks)
+    parts = followers.count(found, _rendered(raw) if query.render else raw)
     return await events.stream(parts, "text/plain", headers)
 
 
@@ -169,19 +172,29 @@ async def _chunks(
             await asyncio.sleep(POLL_S)
 
 
-async def _events(chunks: AsyncIterator[LogChunk]) -> AsyncGenerator[bytes, None]:
+async def _rendered(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    decoder, renderer = codecs.getincrementaldecoder("utf-8")("replace"), Renderer()
+    async for part in parts:
+        yield renderer.feed(decoder.decode(part)).encode()
+    yield renderer.feed(decoder.decode(b"", final=True), final=True).encode()
+
+
+async def _events(chunks: AsyncIterator[LogChunk], render: bool) -> AsyncGenerator[bytes, None]:
     """Events end at whole characters, so resuming from an event's id splits none."""
     held, end, chunk = b"", 0, LogChunk(0)
+    renderer = Renderer() if render else None
     async for chunk in chunks:
         data, end = held + chunk.data, chunk.offset + len(chunk.data)
         text, used = codecs.utf_8_decode(data, "replace", bool(chunk.missing))
         held = data[used:]
-        yield _output(end - len(data), used, text) if used else b":\n\n"
+        text = renderer.feed(text, final=bool(chunk.missing)) if renderer else text
+        yield _output(end - len(data), used, text) if used or text else b":\n\n"
         if chunk.missing:
             gap = {"offset": end, "size": chunk.missing}
             yield events.event(gap, name="gap", position=end + chunk.missing)
-    if held:
-        yield _output(end - len(held), len(held), held.decode(errors="replace"))
+    text = held.decode(errors="replace")
+    if text := renderer.feed(text, final=True) if renderer else text:
+        yield _output(end - len(held), len(held), text)
     yield events.event({"excerpt": chunk.excerpt, "cutOff": chunk.cut_off}, name="end")
 
 

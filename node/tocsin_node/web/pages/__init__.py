@@ -7,7 +7,16 @@ from pathlib import Path
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from tocsin_node.web.pages import cluster, editor, jobs, overview, runs, usage
+from tocsin_node.web.pages import (
+    calendars,
+    cluster,
+    editor,
+    jobs,
+    overview,
+    runs,
+    subscriptions,
+    usage,
+)
 from tocsin_node.web.pages.frame import login, page
 
 _JOB = "/jobs/{namespace}/{job}"
@@ -24,6 +33,9 @@ ROUTES = [
     Route("/editor/review", editor.review, methods=["POST"]),
     Route("/runs", page(runs.search)),
     Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
+    Route("/calendars", page(calendars.calendars)),
+    Route("/calendars/{namespace}/{calendar}", page(calendars.calendar)),
+    Route("/subscriptions", page(subscriptions.subscriptions)),
     Route("/queues", page(cluster.queues)),
     Route("/usage", page(usage.usage)),
     Route("/cluster", page(cluster.members)),

@@ -10,11 +10,10 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 from starlette.responses import Response
 
-from tocsin._convert.job import from_job
-from tocsin._specs.job_words import NOTHING, words_of
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
+from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
 TIMELINE_SIZE = 120
@@ -54,12 +53,11 @@ async def job(view: View) -> Response:
         _preview(view, found.job),
         _explain(view),
     )
-    words = words_of(from_job(found.job))
     return view.render(
         "job",
         job=found.job,
         dependants=found.dependants,
-        definition={key: value for key, value in words.items() if value not in (NOTHING, "0")},
+        definition=definition_of(found.job, view.settings.config),
         timeline=timeline,
         runs=runs.runs,
         backfill=filling.backfill,

@@ -14,20 +14,15 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from jinja2.runtime import Context
 from markupsafe import Markup
 
+from tocsin._display import ORDINARY, escape, last_line, render, shorten
 from tocsin._input.sizes import shown_size
 
-_VISIBLE: dict[int, str | int] = {
-    **{code: f"^{chr(64 + code)}" for code in range(32) if chr(code) not in "\t\n\r"},
-    # C1 controls, bidirectional overrides and lone surrogates.
-    **dict.fromkeys((*range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0xD800, 0xE000)), 0xFFFD),
-    **dict.fromkeys(range(0x2066, 0x206A), 0xFFFD),
-}
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 
 
 def _visible(value: object) -> object:
     is_text = isinstance(value, str) and not isinstance(value, Markup)
-    return str(value).translate(_VISIBLE) if is_text else value
+    return escape(str(value), keep=ORDINARY + "\r") if is_text else value
 
 
 def _datetime(value: Timestamp | datetime) -> datetime:
@@ -116,6 +111,9 @@ TEMPLATES.filters.update(
     counted=_counted,
     size=shown_size,
     pretty=_pretty,
+    output=render,
+    last_line=last_line,
+    shorten=shorten,
     axis_top=_axis_top,
     job_of=lambda run: run.rpartition("/")[0],
     run_id=lambda run: run.rpartition("/")[2],

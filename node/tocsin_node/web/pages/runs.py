@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
+
 from starlette.responses import Response
 
 from tocsin.errors import InvalidArgument, NotFound
@@ -10,19 +13,39 @@ from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
 
+_WORD = re.compile(r'(?:[^\s"]|"[^"]*")+')
+_TERM = re.compile(r"[a-z_]+[=<>]|label\.\S+=|AND$|\*$")
+
 
 async def search(view: View) -> Response:
-    state = view.query("show").upper()
-    request = run_pb2.ListRunsRequest(
-        parent=view.query("job") or view.query("namespace"),
-        filter=view.query("q") + (f" state={state}" if state else ""),
-        page_size=PAGE_SIZE,
-        page_token=view.query("page"),
-    )
+    words = _WORD.findall(view.query("q"))
+    terms = [word if _TERM.match(word) else f"text={word}" for word in words]
+    if state := view.query("show").upper():
+        terms.append(f"state={state}")
     try:
-        return view.render("runs", found=await view.scan(request), problem="")
+        found = await _find(view, [term for term in terms if term != "*"])
     except InvalidArgument as error:
         return view.render("runs", found=run_pb2.ListRunsResponse(), problem=str(error))
+    return view.render("runs", found=found, problem="")
+
+
+async def _find(view: View, terms: list[str]) -> object:
+    async def matching(*more: str) -> object:
+        request = run_pb2.ListRunsRequest(
+            parent=view.query("job") or view.query("namespace"),
+            filter=" ".join([*terms, *more]),
+            page_size=PAGE_SIZE,
+            page_token=view.query("page"),
+        )
+        return await view.scan(request)
+
+    if view.query("deliveries"):
+        return await matching("delivery=true")
+    is_chosen = any(term.startswith(("job=", "cause=", "delivery=")) for term in terms)
+    if not is_chosen and not view.query("job"):
+        with contextlib.suppress(InvalidArgument):  # a node of release 0.2.0 lacks this term
+            return await matching("delivery=false")
+    return await matching()
 
 
 async def run(view: View) -> Response:

@@ -1,4 +1,4 @@
-// Buttons that call the HTTP API, for one item or for the selected jobs.
+// Buttons that call the HTTP API, for one item or for the selected rows.
 import { $, $$, on, post, setCookie, toast } from "./common.js";
 import { refresh } from "./live.js";
 
@@ -16,9 +16,11 @@ async function call(rpc, body) {
   return answer;
 }
 
-function confirmed(question) {
+function confirmed(question, names = []) {
   const dialog = $("#confirm");
   $("#question").textContent = question;
+  $("#affected").replaceChildren(...names.map((name) => Object.assign(document.createElement("li"), { textContent: name })));
+  $("#affected").hidden = !names.length;
   dialog.returnValue = "";
   dialog.showModal();
   return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
@@ -43,14 +45,14 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
   button.removeAttribute("aria-busy");
 });
 
-const selected = () => $$("[name=selected]:checked");
-const jobs = (count) => `${count} job${count === 1 ? "" : "s"}`;
+const selected = (kind) => $$("[name=selected]:checked").filter((box) => !kind || box.dataset.kind === kind);
 
 function showSelection() {
   if (!$("#bulk")) return;
   const count = selected().length;
   $("#bulk").hidden = !count;
   $("#bulk strong").textContent = `${count} selected`;
+  for (const button of $$("[data-bulk]")) button.hidden = !selected(button.dataset.only).length;
   if ($("#select-all")) $("#select-all").checked = count > 0 && count === $$("[name=selected]").length;
 }
 
@@ -61,23 +63,25 @@ on("change", "#select-all", (all) => {
   showSelection();
 });
 on("click", "[data-bulk]:not([aria-busy])", async (button) => {
-  const verb = button.dataset.bulk;
-  const boxes = selected();
-  if (!(await confirmed(`${verb} ${jobs(boxes.length)}?`))) return;
+  const { bulk: rpc, noun, body, only, confirm, done } = button.dataset;
+  const counted = ({ length }) => `${length} ${noun}${length === 1 ? "" : "s"}`;
+  const boxes = selected(only);
+  if (!(await confirmed(confirm.replace("%s", counted(boxes)), boxes.map((box) => box.value)))) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];
   const apply = (box) =>
-    call(`JobService/${verb}Job`, { name: box.value }).then(
+    call(rpc, { ...JSON.parse(body), ...(noun === "run" ? { names: [box.value] } : { name: box.value }) }).then(
       () => (box.checked = false),
       (error) => errors.push(`${box.value}: ${error.message}`),
     );
   await Promise.all(boxes.map(apply));
   button.removeAttribute("aria-busy");
-  showSelection();
   if (errors.length) {
-    toast([`${verb} failed for ${jobs(errors.length)}, still selected:`, ...errors.slice(0, 3)].join("\n"), "failed");
+    toast([`${button.textContent} failed for ${counted(errors)}, still selected:`, ...errors.slice(0, 3)].join("\n"), "failed");
   } else {
-    toast(`${verb.replace(/e?$/, "ed")} ${jobs(boxes.length)}`);
+    for (const box of selected()) box.checked = false;
+    toast(`${done} ${counted(boxes)}`);
     refresh();
   }
+  showSelection();
 });

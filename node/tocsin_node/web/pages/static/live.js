@@ -1,7 +1,7 @@
 // Keeps the page current by fetching it again and replacing its [data-live] regions.
 import { $, $$, debounced, on } from "./common.js";
 
-const FOCUSABLE = "a, button, input, [tabindex]";
+const FOCUSABLE = "a, button, input, summary, [tabindex]";
 const rendered = new Map($$("[data-live]").map((region) => [region.id, region.innerHTML]));
 let latest = 0;
 let timer;
@@ -46,7 +46,9 @@ function replace(fresh) {
   const alike = () => $$(FOCUSABLE, region).filter((element) => identity(element) === identity(focused));
   const position = region.contains(focused) ? alike().indexOf(focused) : -1;
   const scrolled = $$("pre", region).map((block) => block.scrollTop);
+  const unfolded = $$("details", region).map((details) => details.open);
   region.replaceChildren(...fresh.childNodes);
+  $$("details", region).forEach((details, index) => (details.open = unfolded[index] ?? false));
   $$("pre", region).forEach((block, index) => (block.scrollTop = scrolled[index] ?? 0));
   if (position >= 0) alike()[position]?.focus({ preventScroll: true });
 }

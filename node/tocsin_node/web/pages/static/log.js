@@ -3,57 +3,92 @@ import { $, debounced } from "./common.js";
 
 const SHOWN_MAX = 512 * 1024; // characters kept in the page
 const MATCHES_MAX = 1000;
+// A browser opens six connections to a host, for all its tabs. So only visible pages follow a log,
+// only this many hold a stream open, and the others poll.
+const STREAMS_MAX = 3;
+const POLL_MS = 2000;
 
-const visible = (text) =>
-  text
-    .replace(/\r\n?/g, "\n")
-    .replace(/[\0-\x08\x0b-\x1f]/g, (control) => "^" + String.fromCharCode(64 + control.charCodeAt(0)))
-    .replace(/[\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g, "\ufffd");
+/** Resolves to a function that frees the slot, or to null if other pages hold every slot. */
+async function streamSlot() {
+  for (let slot = 0; navigator.locks && slot < STREAMS_MAX; slot++) {
+    const free = await new Promise((resolve) => {
+      const hold = (lock) => (lock ? new Promise((release) => resolve(release)) : resolve(null));
+      navigator.locks.request(`log-${slot}`, { ifAvailable: true }, hold).catch(() => resolve(null));
+    });
+    if (free) return free;
+  }
+  return null;
+}
+
+/** The server renders the log. A piece that starts with a carriage return replaces the last line. */
+const extended = (text, piece) =>
+  piece.startsWith("\r") ? text.slice(0, text.lastIndexOf("\n") + 1) + piece.slice(1) : text + piece;
 
 export function startLog() {
   const [output, search, follow, status] = ["text", "search", "follow", "state"].map((id) => $(`#log-${id}`));
-  let url, source, searching, drawing, reopening;
-  let [text, state, isCut] = ["", "", false];
+  let url, reading, searching, drawing;
+  let [text, state, isCut, isComplete] = ["", "", false, false];
 
   function draw() {
     drawing = null;
     if (search.value) return;
     status.textContent = state + (isCut ? " · showing the end; search and download cover all of it" : "");
-    const [shown, next] = [output.textContent, visible(text)];
-    if (next.startsWith(shown)) output.append(next.slice(shown.length)); // keeps a selection
-    else output.textContent = next;
+    // Only the changed lines are replaced, which keeps a selection above them.
+    const shown = output.firstChild ?? output.appendChild(new Text());
+    const lines = shown.data.slice(0, shown.data.lastIndexOf("\n") + 1);
+    const kept = text.startsWith(shown.data) ? shown.length : text.startsWith(lines) ? lines.length : 0;
+    shown.replaceData(kept, shown.length, text.slice(kept));
     if (follow.checked) output.scrollTop = output.scrollHeight;
   }
 
-  function update(newState, more = "") {
+  function update(newState) {
     state = newState;
-    isCut ||= text.length + more.length > SHOWN_MAX;
-    text = (text + more).slice(-SHOWN_MAX);
     drawing ??= setTimeout(draw, 100);
   }
 
-  function open() {
-    source = new EventSource(`${url}&format=events&follow=1&tail=${SHOWN_MAX}`);
-    const listen = (name, handler) => source.addEventListener(name, (event) => handler(JSON.parse(event.data)));
-    const reopen = (message) => {
+  async function open() {
+    reading?.abort();
+    if (!url || isComplete || document.hidden) return;
+    const mine = (reading = new AbortController());
+    const free = await streamSlot();
+    if (mine.signal.aborted) return free?.();
+    const isLast = free || !$("#log-source[data-running]");
+    const source = new EventSource(`${url}&format=events&render=1&follow=${free ? 1 : 0}&tail=${SHOWN_MAX}`);
+    let [received, cut, start] = ["", false, null];
+    mine.signal.onabort = () => {
       source.close();
+      free?.();
+    };
+    const listen = (name, handler) => source.addEventListener(name, (event) => handler(JSON.parse(event.data)));
+    const show = (message) => {
+      [text, isCut] = [received, cut];
       update(message);
-      reopening = setTimeout(open, 3000);
     };
-    source.onopen = () => {
-      [text, isCut] = ["", false];
-      update("Live");
+    const add = (piece) => {
+      received = extended(received, piece);
+      cut ||= received.length > SHOWN_MAX;
+      received = received.slice(-SHOWN_MAX);
+      if (free) show("Live");
     };
+    const reopen = (message, delay = 3000) => {
+      mine.abort();
+      update(message);
+      setTimeout(() => reading === mine && open(), delay);
+    };
+    source.onopen = () => update("Live");
     source.onerror = () => reopen("Reconnecting");
     listen("failure", ({ message }) => reopen(message));
     listen("output", (chunk) => {
-      isCut ||= !text && chunk.offset > 0;
-      update("Live", chunk.text);
+      start ??= chunk.offset;
+      cut ||= start > 0;
+      add(chunk.text);
     });
-    listen("gap", ({ size }) => update("Live", `\n[${size.toLocaleString()} bytes are missing]\n`));
+    listen("gap", ({ size }) => add(`\n[${size.toLocaleString()} bytes are missing]\n`));
     listen("end", ({ excerpt, cutOff }) => {
-      source.close();
-      update(cutOff ? "The end of the log did not arrive" : !text ? "No output" : excerpt ? "Ended · stored excerpt" : "Ended");
+      show(cutOff ? "The end of the log did not arrive" : !received ? "No output" : excerpt ? "Ended · stored excerpt" : "Ended");
+      if (!isLast) return reopen("Live", POLL_MS);
+      isComplete = true;
+      mine.abort();
     });
   }
 
@@ -61,14 +96,13 @@ export function startLog() {
     const wanted = $("#log-source")?.href;
     if (wanted === url) return;
     url = wanted;
-    source?.close();
     searching?.abort();
-    clearTimeout(reopening);
     $("#log").hidden = !url;
     $("#log-download").href = `${url}&download=1`;
-    text = search.value = "";
+    output.replaceChildren();
+    [text, search.value, isCut, isComplete] = ["", "", false, false];
     update("Connecting");
-    if (url) open();
+    open();
   }
 
   async function find() {
@@ -80,10 +114,10 @@ export function startLog() {
     let [number, count] = [0, 0];
     status.textContent = "Searching";
     try {
-      for await (const lines of linesOf(url, signal)) {
+      for await (const lines of linesOf(`${url}&render=1`, signal)) {
         for (const line of lines) {
           number++;
-          const found = pattern.exec(line);
+          const found = pattern.exec(line.slice(line.lastIndexOf("\r") + 1));
           if (found && ++count <= MATCHES_MAX) output.append(...highlighted(number, found));
         }
       }
@@ -100,6 +134,7 @@ export function startLog() {
     if (!search.value) follow.checked = output.scrollHeight - output.scrollTop - output.clientHeight < 8;
   });
   document.addEventListener("refreshed", select);
+  document.addEventListener("visibilitychange", open);
   select();
 }
 
@@ -119,8 +154,8 @@ async function* linesOf(url, signal) {
 }
 
 function highlighted(number, { 0: match, index, input }) {
-  const mark = Object.assign(document.createElement("mark"), { textContent: visible(match) });
+  const mark = Object.assign(document.createElement("mark"), { textContent: match });
   const before = input.slice(Math.max(0, index - 300), index);
   const after = input.slice(index + match.length, index + match.length + 300);
-  return [visible(`${number}: ${before}`), mark, visible(`${after}\n`)];
+  return [`${number}: ${before}`, mark, `${after}\n`];
 }
