@@ -27,7 +27,7 @@ class Child:
         self._verbose = verbose
         self._hidden: deque[str] = deque(maxlen=LINES_KEPT)
         # Settings meant for another cluster must not redirect this one's data or workers.
-        foreign = ("TOCSIN_ENDPOINTS", "TOCSIN_CREDENTIALS", "TOCSIN_DATA_DIR")
+        foreign = ("TOCSIN_ENDPOINTS", "TOCSIN_CREDENTIALS", "TOCSIN_DATA_DIR", "TOCSIN_WEB_URLS")
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-u", "-m", __name__, *arguments],
             env={key: value for key, value in os.environ.items() if key not in foreign},

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from tocsin.cli._options import Settings
-from tocsin.errors import ApiError
+from tocsin.errors import ApiError, Unavailable
 from tocsin.types import ClusterStatus, Member, NodeRole, Restored
 
 if TYPE_CHECKING:
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 
 # A node that takes longer to say how it is counts as not reachable.
 NODE_TIMEOUT_S = 3.0
+
+# How often to connect to an address that may be a load balancer, to reach a particular node.
+CONNECTIONS_MAX = 32
 
 EXIT_DEGRADED = 8
 
@@ -29,6 +33,17 @@ class Node:
     api_address: str
     status: ClusterStatus | None
     learner: bool = False
+    indirect: bool = False  # reached at an address that the user gave, not at its own
+
+    @contextlib.contextmanager
+    def client(self, settings: Settings) -> Iterator[Client]:
+        """A client that is connected to this node, which it knows as `api_address`."""
+        for _ in range(CONNECTIONS_MAX):
+            with settings.at(self.api_address).client() as client:
+                if not self.indirect or client.cluster_status(self.api_address).node_id == self.id:
+                    yield client
+                    return
+        raise Unavailable(f"{self.api_address} no longer leads to node {self.id}")
 
     @property
     def role(self) -> NodeRole:
@@ -59,6 +74,14 @@ class Health:
             for node in self.nodes
             if node.status is not None
         )
+
+    @property
+    def out_of_reach(self) -> list[Node]:
+        """From outside the nodes' network: those that did not answer, but are connected."""
+        if not self.leader or not any(node.indirect for node in self.nodes):
+            return []
+        unanswered = (node for node in self.nodes if node.status is None)
+        return [n for n in unanswered if n.id in self.members and self.members[n.id].reachable]
 
     @property
     def alarms(self) -> list[str]:
@@ -143,7 +166,7 @@ def ask_nodes(settings: Settings) -> list[Node]:
         if all(node_id == address for node_id, address in addresses.items()):
             # Only addresses are known, perhaps of one node only; it knows the others.
             members = client.cluster_status().members
-            return _ask_members(quick, members, [])
+            return _ask_indirectly(quick, list(addresses), _ask_members(quick, members, []))
         nodes = _ask(client, addresses, by_address=False)
     answers = [node.status for node in nodes if node.status is not None]
     newest = max(answers, key=lambda answer: (answer.term, answer.membership_index), default=None)
@@ -162,6 +185,38 @@ def _ask_members(settings: Settings, members: Sequence[Member], asked: list[Node
         with wider.client() as client:
             found |= {node.id: node for node in _ask(client, addresses, by_address=True)}
     return [replace(found[each.id], learner=each.learner) for each in members]
+
+
+def _ask_indirectly(settings: Settings, given: list[str], nodes: list[Node]) -> list[Node]:
+    """Looks behind the given addresses for members that did not answer at their own.
+
+    A tunnel or published port leads to one node. A load balancer chooses for each connection.
+    """
+    missing = {node.id for node in nodes if not node.status or node.status.node_id != node.id}
+    found: dict[str, Node] = {}
+
+    def look(address: str) -> None:
+        running: set[str] = set()
+        for _ in range(CONNECTIONS_MAX):
+            try:
+                with settings.at(address).client() as client:
+                    answer = client.cluster_status(address)
+            except ApiError:
+                return
+            if answer.node_id in missing:
+                found.setdefault(answer.node_id, Node(answer.node_id, address, answer))
+            running |= {each.id for each in answer.members if each.reachable}
+            if all(node_id in found for node_id in missing & running):
+                return
+
+    own = {node.api_address for node in nodes if not node.status or node.id not in missing}
+    if missing and (others := [address for address in given if address not in own]):
+        with ThreadPoolExecutor(len(others)) as threads:
+            list(threads.map(look, others))
+    return [
+        replace(found[node.id], learner=node.learner, indirect=True) if node.id in found else node
+        for node in nodes
+    ]
 
 
 def _ask(client: Client, addresses: Mapping[str, str], *, by_address: bool) -> list[Node]:

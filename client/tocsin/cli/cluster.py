@@ -104,8 +104,7 @@ def backup(settings: Settings, /, *, file: Path, node: str | None, force: bool) 
     if file.exists() and not force:
         raise click.ClickException(f"{file} exists; --force replaces it")
     source = _node_to_copy(ask_nodes(settings), node)
-    # That node alone: it goes by its address where only addresses are known.
-    with settings.at(source.api_address).client() as client:
+    with source.client(settings) as client:
         made = replace(client.backup(file, progress=_progress()), node_id=source.id)
     _output.show_object(
         settings,
@@ -297,7 +296,12 @@ def _print_nodes(health: Health) -> None:
     if health.awaits_founders:
         click.echo(f"not founded: {len(health.answers)} of {len(health.nodes)} founders are up")
     else:
-        click.echo(quorum_words(health.voters_up, health.voters))
+        hidden = health.out_of_reach
+        up = health.voters_up + sum(not node.learner for node in hidden)
+        click.echo(quorum_words(up, health.voters))
+        if hidden:
+            names = ", ".join(node.id for node in hidden)
+            click.echo(f"up, but not reachable from here: {names}; add their addresses to -e")
     click.echo(_work_words(health.best))
     click.echo(_clock_words(health.best))
     for alarm in health.alarms:

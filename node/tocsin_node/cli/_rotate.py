@@ -63,7 +63,7 @@ def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
 def _members(settings: Settings) -> list[NodeDiagnostics]:
     found = {}
     for node in ask_nodes(settings):
-        with settings.at(node.api_address).client() as client:
+        with node.client(settings) as client:
             try:
                 report = client.node_diagnostics(node.api_address)
             except Unavailable as error:

@@ -106,7 +106,9 @@ def dev(
         raise click.UsageError("tocsin dev runs its own node: omit -c, -e and --credentials")
     if tz and (source is None or _holds_jobs(source)):
         raise click.UsageError("--tz applies only to a crontab")
-    for variable in filter(os.environ.get, ("TOCSIN_ENDPOINTS", credentials.VARIABLE)):
+    for variable in filter(
+        os.environ.get, ("TOCSIN_ENDPOINTS", "TOCSIN_WEB_URLS", credentials.VARIABLE)
+    ):
         _output.note(f"warning: other commands will use ${variable}; unset it to reach this node")
     settings.config, settings.credentials = CLUSTER_FILE, str(CREDENTIALS)
     settings.timeout_s = START_S

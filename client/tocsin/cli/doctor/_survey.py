@@ -36,14 +36,14 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
         nodes = [Node(name, address, None) for name, address in configured.items()]
     health = Health(nodes) if any(node.status for node in nodes) else None
     reports: list[NodeDiagnostics] = []
-    addresses: dict[str, str] = {}
+    visited: dict[str, Node] = {}
     with ThreadPoolExecutor(len(nodes)) as threads:
         visits = threads.map(partial(_visit, settings), nodes)
         for node, (findings, report) in zip(nodes, visits, strict=True):
             yield from findings
             if report is not None:
                 reports.append(report)
-                addresses[report.node_id] = node.api_address
+                visited[report.node_id] = node
                 yield from _checks.node(report, stuck=bool(health and health.is_stuck(node.id)))
     if health is None:
         fix = "fix the failures above, and check that the addresses are those of this cluster"
@@ -57,8 +57,8 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     if reports:
         limit = min(each.max_clock_skew for each in reports)
         yield from _checks.clocks(health.best.members, limit)
-    if leader in addresses and len(addresses) > 1:
-        yield from _compare_states(settings, addresses, leader)
+    if leader in visited and len(visited) > 1:
+        yield from _compare_states(settings, visited, leader)
     if leader:
         try:
             with settings.client() as client:
@@ -103,7 +103,7 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
         if findings[-1].level is Level.FAILED:
             return findings, None
     try:
-        with settings.at(node.api_address).client() as client:
+        with node.client(settings) as client:
             report = client.node_diagnostics(node.api_address, probe=True)
     except ApiError as error:
         if node.status is None:
@@ -123,11 +123,12 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
 
 
 def _compare_states(
-    settings: Settings, addresses: Mapping[str, str], leader: str
+    settings: Settings, nodes: Mapping[str, Node], leader: str
 ) -> Iterator[Finding]:
+    address = nodes[leader].api_address
     try:
-        with settings.at(addresses[leader]).client() as client:
-            asked = client.node_diagnostics(addresses[leader], compare_states=True).state_digest
+        with nodes[leader].client(settings) as client:
+            asked = client.node_diagnostics(address, compare_states=True).state_digest
     except ApiError as error:
         yield Finding("states", "cluster", error.message, Level.SKIPPED, _fix(error))
         return
@@ -135,17 +136,17 @@ def _compare_states(
         fix = "upgrade the leader if it runs an older release, and repeat this"
         yield Finding("states", "cluster", f"{leader} started no comparison", Level.WARNING, fix)
         return
-    with ThreadPoolExecutor(len(addresses)) as threads:
-        digests = threads.map(partial(_await_digest, settings, asked.index), addresses.values())
-        yield from _checks.states(asked, dict(zip(addresses, digests, strict=True)))
+    with ThreadPoolExecutor(len(nodes)) as threads:
+        digests = threads.map(partial(_await_digest, settings, asked.index), nodes.values())
+        yield from _checks.states(asked, dict(zip(nodes, digests, strict=True)))
 
 
-def _await_digest(settings: Settings, index: int, address: str) -> StateDigest | None:
+def _await_digest(settings: Settings, index: int, node: Node) -> StateDigest | None:
     began = time.monotonic()
     try:
-        with settings.at(address).client() as client:
+        with node.client(settings) as client:
             while True:
-                found = client.node_diagnostics(address).state_digest
+                found = client.node_diagnostics(node.api_address).state_digest
                 if found is None or found.index != index:
                     limit_s = ASKED_WITHIN_S
                 elif found.digest:
@@ -164,7 +165,10 @@ def _lookup(name: str, address: str) -> Finding:
     try:
         records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        fix = "add the name to DNS or to this machine's /etc/hosts, or correct the address"
+        fix = (
+            "add the name to DNS or to this machine's /etc/hosts, correct the address,"
+            " or pass addresses that lead to the nodes with -e"
+        )
         return Finding("names", name, f"cannot resolve {host}: {error}", Level.FAILED, fix)
     return Finding("names", name, f"{host} is {', '.join(str(each[4][0]) for each in records)}")
 
