@@ -226,6 +226,8 @@ class World:
     def retry(self) -> None:
         names = tuple(self.random.sample(sorted(self.state.runs), min(6, len(self.state.runs))))
         self.user(c.RetryRuns(self.request(), names, self.state.index % 2 == 0))
+        if self.state.schema >= 6:
+            self.user(c.MoveRuns(self.request(), tuple(sorted(self.state.waiting))))
 
     def sweep(self) -> None:
         """A slice of a wide change: of a new one, of the last one, or that one once more."""

@@ -74,6 +74,10 @@ async def retry_all(sim, job):
     await sim.client.retry_matching("*", job, current_definition=sim.rng.random() < 0.6)
 
 
+async def move_runs(sim, job):
+    await sim.client.move_runs(job)
+
+
 async def cancel(sim, job):
     if names := _some_runs(sim, job, RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT):
         await sim.client.cancel_runs(names)
@@ -125,6 +129,6 @@ async def drain_worker(sim, job):
 
 ACTIONS = (
     *(edit, trigger, trigger_many) * 2,
-    *(trigger_later, retry, retry_all, cancel, cancel_all),
+    *(trigger_later, retry, retry_all, move_runs, cancel, cancel_all),
     *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
 )

@@ -8,6 +8,7 @@ import pytest
 
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
+from tocsin.v1 import job_pb2
 from tocsin_node.service.stalls import diagnosis, service
 
 
@@ -132,6 +133,18 @@ async def test_many_runs_are_moved_and_keep_a_later_due_time(cluster, monkeypatc
     await serve(cluster, "new")
     await cluster.advance("1m")
     assert [run.name for run in await cluster.runs("a/j") if not run.end_time] == [later.name]
+
+
+async def test_a_repeated_move_reports_the_same_count(cluster, monkeypatch):
+    monkeypatch.setattr(service, "SLICE_RUNS", 2)
+    client = cluster.client
+    await client.create_job(Job(name="a/j", handler="old"))
+    await asyncio.gather(*(client.trigger("a/j") for _ in range(5)))
+    await client.apply_job(Job(name="a/j", handler="new"))
+    request = job_pb2.MoveRunsRequest(name="a/j", request_id="once")
+    for _ in range(2):
+        answer = await client._pool.call(lambda stubs: stubs.jobs.MoveRuns, request, within=10)
+        assert answer.moved_count == 5
 
 
 async def test_the_survey_examines_only_jobs_that_may_be_stalled(cluster, monkeypatch):

@@ -99,3 +99,37 @@ async def test_the_editor_names_stranded_runs_and_dependants(web):
     await web.client.update_job("red/digest", handler="new", after=["red/extract"])
     assert "red/digest would no longer be triggered" in await page(web, "/jobs/red/extract/edit")
     assert "moved 1 waiting run" in await tocsin(web, "job move-runs red/digest")
+
+
+async def test_blocked_work_appears_in_every_command_and_page(web):
+    await waiting_run(web)
+    await web.client.create_job(
+        Job(name="red/load", handler="new", queue="red", after=["red/extract"])
+    )
+    await web.client.create_job(Job(name="blue/report", handler="h", queue="blue"))
+    await web.client.pause_queue("blue")
+    causes = {
+        "red/digest": "no worker offers handler 'old' on queue 'red'",
+        "red/load": "upstream job red/extract failed",
+        "blue/report": "queue blue is paused",
+    }
+    lists = await tocsin(web, "job list"), await page(web, "/"), await page(web, "/jobs")
+    for job, cause in causes.items():
+        # Without an occurrence to explain, the exit code is that of a missing argument.
+        own = await tocsin(web, f"job explain {job}", code=2), await tocsin(web, f"job get {job}")
+        for text in (*lists, *own, await page(web, f"/jobs/{job}")):
+            assert cause in text.lower()
+    assert causes["red/digest"] in (await page(web, "/queues")).lower()
+    assert "JobService/MoveRuns" not in await page(web, "/jobs/red/digest")
+    await web.client.update_job("red/digest", handler="new")
+    assert "JobService/MoveRuns" in await page(web, "/jobs/red/digest")
+
+
+async def test_a_team_is_shown_its_workers_and_the_role_that_output_needs(web):
+    run = (await web.client.get_job("red/extract")).last_run
+    for role, workers in (("viewer:red", "1 worker"), ("viewer:blue", "0 workers")):
+        assert workers in await tocsin(web, "cluster status", user=await web.teams.user(role))
+    hidden = await tocsin(web, f"run output {run}", user=await web.teams.user("viewer:red"))
+    assert hidden == f"the output of {run} is hidden: reading it needs the role operator:red\n"
+    shown = await tocsin(web, f"run output {run}", user=await web.teams.user("operator:red"))
+    assert shown.endswith("failed with Permanent:\nno\n")

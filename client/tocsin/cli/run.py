@@ -37,7 +37,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._run_export import export
 from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
 from tocsin.cli._values import DURATION
-from tocsin.errors import NotAllowed, NotFound
+from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.types import ItemResult, Run, RunCause, RunState, WideChange
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 LIST_LIMIT = 100
 
+_OUTPUT_ROLES = {"operator", "editor", "admin"}
 _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive=False)
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
 _NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.jobs_and_runs)
@@ -195,6 +196,17 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     """
     with settings.client() as client:
         found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
+        if (
+            found.attempts
+            and not found.result
+            and not found.output_dropped
+            and (role := _missing_role(client, found))
+        ):
+            _output.note(f"the output of {found.name} is hidden: reading it needs the role {role}")
+            if settings.output == "json":
+                empty = {"run": found.name, "output": ""}
+                _output.show_object(settings, lambda: empty, name=found.name, text=lambda: None)
+            return
     if found.output_dropped:
         raise click.ClickException(
             f"the output of {found.name} was dropped to stay within limits.total_outputs"
@@ -223,6 +235,17 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
             click.echo(line)
         return
     click.echo(raw, nl=bool(raw) and not raw.endswith(b"\n") and text is not None)
+
+
+def _missing_role(client: Client, found: Run) -> str:
+    """The role that the caller lacks to read a run's output; empty if it has it."""
+    namespace = found.job.partition("/")[0]
+    try:
+        roles = [each.partition(":") for each in client.whoami().principal.roles]
+    except ApiError:
+        return ""
+    held = {role for role, _, scope in roles if scope in ("", "*", namespace)}
+    return f"operator:{namespace}" if "viewer" in held and not held & _OUTPUT_ROLES else ""
 
 
 @run.command(short_help="Follow runs as they change.")

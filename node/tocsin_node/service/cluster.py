@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 class ClusterService(MemberMethods, DiagnosticMethods):
     """Args:
     folder: where a backup may lie while it is sent; the node removes what is left at its start.
-    worker_count: sessions that this node serves now.
+    worker_count: counts this node's sessions on any of the given queues; None means all.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         tzdata: Tzdata,
         *,
         folder: Path,
-        worker_count: Callable[[], int],
+        worker_count: Callable[[frozenset[str] | None], int],
     ) -> None:
         self._replica = replica
         self._fitness = fitness
@@ -92,7 +92,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             membership_index=engine.members.configuration.index,
             job_count=len(state.jobs),
             active_run_count=len(state.waiting) + len(state.leases),
-            worker_count=self._worker_count(),
+            worker_count=self._worker_count(context.caller.visible_queues(state.access)),
             version=self._version,
             process_id=os.getpid(),
             incarnation=state.incarnation,

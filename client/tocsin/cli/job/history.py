@@ -21,12 +21,14 @@ from tocsin.cli._names import parent_of
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
 from tocsin.cli._values import Parsed, usage_errors
+from tocsin.cli.job import _stalls
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.schedule import Cron
 from tocsin.types import (
     AuditFault,
     Explanation,
     ExplanationStep,
+    Job,
     JobAudit,
     OccurrenceOutcome,
     Run,
@@ -157,7 +159,7 @@ def explain(
     or, without an offset, a local time in the zone of the job's cron schedule. A time of day such
     as 18:30 means the most recent one, and `now` the last occurrence. The output shows, by log
     index, the job version, any DST adjustment, the outcome, each lease and its token, rejected
-    reports, and the leader.
+    reports, and the leader. If the job is blocked now, the output starts with the cause.
 
     \b
     Examples:
@@ -177,6 +179,8 @@ def explain(
         elif time is None and _SCHEDULED_RUN.fullmatch(name):
             found = _evicted_story(client, name, stale=stale)
         else:
+            with contextlib.suppress(NotFound):  # reported below
+                _print_stalls(settings, client.get_job(name, stale_ok=stale))
             if time is None:
                 ranges = client.list_occurrences(name, stale_ok=stale)
                 if not ranges:
@@ -210,6 +214,14 @@ def _recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) 
     zone = next((each.time_zone for each in schedules if isinstance(each, Cron)), None)
     with usage_errors():
         return resolve_time(time, zone or "UTC", option="TIME", backwards=True)
+
+
+def _print_stalls(settings: Settings, job: Job) -> None:
+    for label, text in _stalls.fields(job):
+        if settings.output in ("table", "wide"):
+            click.echo(_output.safe(f"{label}: {text}"))
+        else:
+            _output.note(f"{label}: {text}")
 
 
 def _run_named(client: Client, name: str, *, stale: bool) -> Run | None:

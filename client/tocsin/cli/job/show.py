@@ -21,6 +21,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
+from tocsin.cli.job import _stalls
 from tocsin.cli.job._summary import (
     shown_after,
     shown_next,
@@ -98,6 +99,8 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         empty="no jobs",
         spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN"),
     )
+    if settings.output in ("table", "wide"):
+        _stalls.note_blocked(jobs)
 
 
 @click.command(short_help="Show a job.")
@@ -156,6 +159,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
             ("active runs", str(job.active_run_count)),
+            *_stalls.fields(job),
             *([("wait reason", job.waits_for)] if job.waits_for else []),
             *(
                 [("dead letters", f"{job.dead_letter_count} failed permanently")]

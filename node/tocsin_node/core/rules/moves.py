@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tocsin_node.core.command import MoveRuns
-from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import runs
+from tocsin_node.core.result import Applied, Rejected, Result
+from tocsin_node.core.rules import checks, runs
 from tocsin_node.core.store.state import State
 
 
@@ -21,10 +21,16 @@ def is_outdated(state: State, name: str) -> bool:
 
 
 def move_runs(state: State, command: MoveRuns) -> Result:
-    """Returns how many runs were moved. A repeat moves none, so the request is not recorded."""
+    """Returns how many runs were moved."""
+    key = command.request
+    if (known := checks.known_request(state, key, {}, "")) is not None:
+        if isinstance(known, Rejected):
+            return known
+        return Applied(int(state.requests[state.requests.id_of(key)].subject), repeated=True)
     count = 0
     for name in command.names:
         if is_outdated(state, name):
             runs.restart(state, state.runs[name])
             count += 1
+    checks.remember(state, key, str(count))
     return Applied(count)

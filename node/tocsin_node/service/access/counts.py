@@ -15,7 +15,7 @@ async def restrict_status(
     """Leadership and membership stay visible: every client needs them to find the leader."""
     if caller.sees_totals:
         return
-    for field in ("alarms", "restored", "worker_count", "process_id"):
+    for field in ("alarms", "restored", "process_id"):
         status.ClearField(field)
     namespaces = caller.scopes[Role.VIEWER]
     status.job_count = sum(state.jobs_by_namespace[name] for name in namespaces)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 from google.protobuf.message import Message
+from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
@@ -73,7 +76,13 @@ class Stalls(ServiceBase):
                 break
         response = job_pb2.MoveRunsResponse(has_more=len(outdated) > MOVES_MAX)
         del outdated[MOVES_MAX:]
-        for at in range(0, len(outdated), SLICE_RUNS):
-            command = commands.MoveRuns(key, tuple(outdated[at : at + SLICE_RUNS]))
+        # Each slice has its own id, so a repeat counts those that were done and does the rest.
+        for number in count():
+            part_key = replace(key, id=f"{key.id}.{number}") if number else key
+            size = SLICE_RUNS if self._repeated(part_key) is None else 0
+            if size and not outdated:
+                break
+            command = commands.MoveRuns(part_key, tuple(outdated[:size]))
             response.moved_count += await self._execute(command, context)
+            del outdated[:size]
         return response
