@@ -791,6 +791,7 @@ class Backfill:
         begin_time: When it started.
         end_time: When it stopped creating runs. None until then.
         cancelled: It was cancelled before it completed.
+        last_time: The latest nominal time that it would run. Set only if it was only counted.
     """
 
     id: int
@@ -804,6 +805,7 @@ class Backfill:
     begin_time: datetime | None = None
     end_time: datetime | None = None
     cancelled: bool = False
+    last_time: datetime | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,17 +1,22 @@
 """Command lines that do not mean what their author thinks."""
 
+import sys
+from contextlib import nullcontext
 from datetime import UTC, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
 import click
 import pytest
 from click.shell_completion import ShellComplete
+from click.testing import CliRunner
 
-from tests.support.cli import make_job, make_run
+from tests.cli.test_input_mistakes import HOLIDAYS
+from tests.support.cli import NOON, FakeClient, make_job, make_run
 from tocsin.cli import _arguments, cli
 from tocsin.cli._options import Settings
 from tocsin.errors import NotAllowed
 from tocsin.schedule import Cron
+from tocsin.testing import Cluster
 from tocsin.types import After, Notify, RunState
 
 
@@ -175,3 +180,60 @@ def test_job_names_complete_where_a_job_or_a_run_is_allowed(client, command):
     complete = ShellComplete(cli, {"obj": Settings(open_client=lambda _: client)}, "tocsin", "X")
     offered = complete.get_completions(command.split(), "ops/p")
     assert [each.value for each in offered] == ["ops/ping", "ops/ping/manual-1"]
+
+
+@pytest.fixture
+def real():
+    """The command line on an in-process cluster, and a client of it."""
+    with Cluster.embedded() as cluster, cluster.sync_client() as client:
+        settings = Settings(open_client=lambda _: nullcontext(client))
+        yield lambda line: CliRunner().invoke(cli, line.split(), obj=settings), client
+
+
+def test_commands_on_a_cluster(real, tmp_path):
+    tocsin, client = real
+    client.apply_job("ops/daily", handler="h", schedules=[Cron("0 2 * * *")])
+    backfill = "job backfill ops/daily --again --dry-run --from 2020-12-18"
+    done = tocsin(f"{backfill} --to 2020-12-24")
+    assert done.stdout == "would run 6 occurrences\n"
+    assert "included is 2020-12-23 02:00:00Z" in done.stderr
+    assert "--through 2020-12-24" in done.stderr
+    done = tocsin(f"{backfill} --through 2020-12-24")
+    assert done.stdout == "would run 7 occurrences\n"
+    assert done.stderr == "the last occurrence included is 2020-12-24 02:00:00Z\n"
+
+    client.apply_job("ops/idle", handler="h")
+    client.cancel_runs([client.trigger("ops/daily").name])
+    assert tocsin("job list --filter result=CANCELLED -o name").stdout == "ops/daily\n"
+    assert tocsin("job list --filter result=FAILED -o name").stdout == ""
+    assert "result=FAILED" in tocsin("job list --filter result=bad").stderr
+    assert "requeued" in tocsin("run retry ops/daily").stdout
+
+    for line in ("job trigger daily", "logs ops/dialy", "job pause daily", "job explain daily now"):
+        assert "did you mean ops/daily?" in tocsin(line).stderr, line
+    assert "did you mean ops/?" in tocsin("job list opss").stderr
+
+    (tmp_path / "days.ics").write_text(HOLIDAYS.format(line="RRULE:"))
+    done = tocsin(f"calendar preview -f {tmp_path}/days.ics --after 2097-01-01")
+    assert done.stdout.splitlines()[1].endswith("  Founders day")
+
+
+@pytest.mark.parametrize(("width", "omitted"), [(80, "LAST RUN, ACTIVE"), (100, "ACTIVE, HANDLER")])
+def test_job_list_omits_columns_to_fit_a_terminal(width, omitted, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", str(width))
+    job = make_job(
+        "billing/send-invoices",
+        schedules=(Cron("30 2 * * *", time_zone="Europe/Berlin"),),
+        last_run_state=RunState.SUCCEEDED,
+        last_run_time=NOON,
+    )
+    fake = FakeClient(jobs={job.name: job})
+    cli.invoke(
+        cli.make_context("tocsin", ["job", "list"], obj=Settings(open_client=lambda _: fake))
+    )
+    out, err = capsys.readouterr()
+    assert max(map(len, click.unstyle(out).splitlines())) <= width
+    assert all(whole in out for whole in (job.name, "SUCCEEDED", "2026-11-29 12:00:00Z"))
+    assert err.startswith(f"-o wide also shows {omitted}")

@@ -16,6 +16,7 @@ from tocsin import Client
 from tocsin._transport import credentials, dev_folder
 from tocsin._transport.addresses import split_address
 from tocsin.cli import cli
+from tocsin.cli._reload import Watch
 from tocsin.errors import NotAllowed
 
 TOCSIN = [sys.executable, "-m", "tocsin"]
@@ -84,3 +85,82 @@ def test_dev_runs_files_keeps_its_data_and_needs_its_credential(tmp_path, monkey
     assert dev_folder.find(only_if_running=False)
     monkeypatch.setattr(os, "geteuid", lambda: -1)
     assert dev_folder.find(only_if_running=False) is None
+
+
+def save(name, text):
+    """Replaces a file in one step."""
+    Path("saved").write_text(text)
+    Path("saved").replace(name)
+
+
+def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, text in {
+        "jobs/script.sh": "#!/bin/sh\necho ${#KEY}\n",
+        "secrets/default/key": "12345678",
+        "destinations/.keep": "",
+    }.items():
+        Path(name).parent.mkdir(parents=True)
+        Path(name).write_text(text)
+        Path(name).chmod(0o700)
+    script = "- {job: script, command: ./script.sh, secret_env: {KEY: key}}\n"
+
+    def saving(text, *, prints):
+        before = Path("log").read_text().count(prints)
+        save("jobs/all.yaml", text)
+        until(lambda: Path("log").read_text().count(prints) > before)
+        return [job.name for job in client.list_jobs()]
+
+    def output(name):
+        return client.trigger(name).wait(timeout=90, check=True).result_json["output"]
+
+    def shell_workers():
+        return {each.worker_id for each in client.list_workers() if "shell" in each.handlers}
+
+    save("jobs/all.yaml", "job: [")
+    options = ["--reload", "--secrets-dir=secrets", "--destinations-dir=destinations"]
+    with dev("jobs/all.yaml", *options, prints="ready:") as process, Client() as client:
+        assert "invalid YAML" in Path("log").read_text()
+        old = "- {job: old, command: date}\n"
+        assert saving(script + old, prints="loaded") == ["default/old", "default/script"]
+        assert output("script") == "8\n"
+        for broken in ("", "- {job: script, command: date, cron: '99 * * * *'}"):
+            assert saving(broken, prints="keep running") == ["default/old", "default/script"]
+
+        # A job from elsewhere needs no grant, and is not deleted with those of the file.
+        job = ["job", "create", "pay/own", "--queue=slow", "--command=echo paid"]
+        assert CliRunner().invoke(cli, job).exit_code == 0
+        assert output("pay/own") == "paid\n"
+        assert saving(script, prints="loaded") == ["default/script", "pay/own"]
+
+        editor = json.loads(dev_folder.CREDENTIALS.read_text())
+        editor["token"] = client.create_token("ann", ["editor:new"]).secret
+        Path("editor.cred").write_text(json.dumps(editor))
+        with Client(credentials="editor.cred") as other, pytest.raises(NotAllowed):
+            other.apply_job("new/job", handler="any")
+
+        until(
+            lambda: any("slow" in w.queues and "shell" in w.handlers for w in client.list_workers())
+        )
+        (drained,) = (
+            each.worker_id
+            for each in client.list_workers()
+            if "slow" in each.queues and "shell" in each.handlers
+        )
+        before = shell_workers()
+        client.drain_worker(drained)
+        until(lambda: shell_workers() - before)
+        assert output("script") == "8\n"
+    assert process.returncode == 0
+    assert "Traceback" not in Path("log").read_text()
+
+
+def test_a_change_is_reported_once_the_files_are_stable(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    watch = Watch(lambda: os.listdir("."))
+    Path("a").write_text("half")
+    assert not watch.changed()
+    Path("a").write_text("half and half")
+    assert [watch.changed() for _ in range(3)] == ["", "a", ""]
+    Path("a").unlink()
+    assert [watch.changed() for _ in range(3)] == ["", "a", ""]

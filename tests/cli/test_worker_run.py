@@ -74,7 +74,10 @@ def worker_run(*arguments):
 def test_ten_lines_and_one_command_run_a_scheduled_function():
     assert len(FIRST_PROGRAM.splitlines()) <= 10
     save(FIRST_PROGRAM)
-    with dev("jobs:worker", prints="hello from Python") as process, Client() as client:
+    with (
+        dev("jobs:worker", "--no-reload", prints="hello from Python") as process,
+        Client() as client,
+    ):
         until(lambda: client.get_job("hello").last_run_state == RunState.SUCCEEDED)
 
         # A second worker on the same node: its options replace the values in its code.
@@ -101,7 +104,7 @@ def test_ten_lines_and_one_command_run_a_scheduled_function():
 
 def test_reload_survives_a_broken_file_and_syncs_each_version():
     save("def (")
-    with dev("jobs:worker", "--reload", prints="waiting for a file") as process, Client() as client:
+    with dev("jobs:worker", prints="waiting for a file") as process, Client() as client:
         assert "SyntaxError" in log()
         for value, name in enumerate(["one", "two"], start=1):
             save(ELSEWHERE.format(name=name, value=value))
@@ -126,7 +129,7 @@ def test_reload_watches_only_the_projects_python_files():
         (["worker", "run", "empty_app:worker"], "has no handlers"),
         (["worker", "run", "empty_app:worker", "--max-memory=512"], "at least 1MiB"),
         (["worker", "run", "empty_app:worker", "--max-runs=0"], "--max-runs"),
-        (["dev", "--reload"], "applies only to MODULE:WORKER"),
+        (["dev", "--reload"], "--reload needs a file"),
         (["dev", "jobs:worker", "--tz=UTC"], "applies only to a crontab"),
         (["dev", "jobs.yaml"], "does not exist"),
     ],

@@ -454,4 +454,5 @@ def from_backfill(message: job_pb2.Backfill) -> Backfill:
         begin_time=optional_time(message, "begin_time"),
         end_time=optional_time(message, "end_time"),
         cancelled=message.cancelled,
+        last_time=optional_time(message, "last_time"),
     )

@@ -51,6 +51,10 @@ class Child:
             else:
                 self._hidden.append(line)
 
+    def exit_code(self) -> int | None:
+        """None while it runs."""
+        return self._process.poll()
+
     def failure(self) -> str:
         """Empty while it runs. Otherwise prints its last lines, and returns how it ended."""
         if self._process.poll() is None:

@@ -1,6 +1,7 @@
-"""`--reload`: runs this command again in a child process, and restarts it when the source changes.
+"""Notices when files change, and restarts a Python worker when its source does.
 
-The parent imports none of the application, so a broken file ends only the child.
+`--reload` runs this command again in a child process. The parent imports none of the application,
+so a broken file ends only the child.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from tocsin.cli import _output
@@ -19,6 +21,34 @@ from tocsin.cli._children import stop_with_parent
 CHILD_VARIABLE = "_TOCSIN_RELOADED"
 POLL_S = 0.3
 SKIPPED_FOLDERS = frozenset({"__pycache__", "node_modules", "site-packages"})
+
+
+class Watch:
+    """Polls the files that `names` returns."""
+
+    def __init__(self, names: Callable[[], Iterable[str]]) -> None:
+        self._names = names
+        self._reported = self._seen = self._versions()
+
+    def changed(self) -> str:
+        """A file that was changed, added or removed since the last one returned; or "".
+
+        It waits for two equal polls, because a save can take several steps.
+        """
+        before, self._seen = self._seen, self._versions()
+        if self._seen != before or self._seen == self._reported:
+            return ""
+        name = min(name for name, _ in self._reported.items() ^ self._seen.items())
+        self._reported = self._seen
+        return os.path.relpath(name)
+
+    def _versions(self) -> dict[str, tuple[int, int, int]]:
+        found = {}
+        for name in self._names():
+            with contextlib.suppress(OSError):  # an editor may be replacing it
+                status = os.stat(name)
+                found[name] = (status.st_mtime_ns, status.st_size, status.st_ino)
+        return found
 
 
 def enter_child() -> bool:
@@ -34,11 +64,11 @@ def supervise(folder: Path) -> None:
     signals: list[int] = []
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _: signals.append(number))
-    files = sources(folder)
+    watch = Watch(lambda: sources(folder))
     while not signals:
         with _start() as child:
             failed = False
-            while not signals and (current := sources(folder)) == files:
+            while not signals and not (changed := watch.changed()):
                 if child.poll() == 0:
                     return
                 if child.returncode is not None and not failed:
@@ -46,15 +76,13 @@ def supervise(folder: Path) -> None:
                     _output.note("warning: the worker has stopped; waiting for a file to change")
                 time.sleep(POLL_S)
             if not signals:
-                changed = min(name for name, _ in files.items() ^ current.items())
-                _output.note(f"{os.path.relpath(changed)} changed: restarting the worker")
-                files = current
+                _output.note(f"{changed} changed: restarting the worker")
             _drain(child, signals)
 
 
-def sources(folder: Path) -> dict[str, tuple[int, int]]:
-    """The time and size of each Python file, outside hidden folders and virtual environments."""
-    found = {}
+def sources(folder: Path) -> list[str]:
+    """The Python files outside hidden folders and virtual environments."""
+    found = []
     for parent, folders, names in os.walk(folder):
         folders[:] = [
             name
@@ -65,10 +93,7 @@ def sources(folder: Path) -> dict[str, tuple[int, int]]:
         ]
         for name in names:
             if name.endswith(".py") and not name.startswith("."):
-                path = os.path.join(parent, name)
-                with contextlib.suppress(OSError):  # an editor may be replacing it
-                    status = os.stat(path)
-                    found[path] = (status.st_mtime_ns, status.st_size)
+                found.append(os.path.join(parent, name))
     return found
 
 

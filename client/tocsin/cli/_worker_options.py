@@ -22,6 +22,12 @@ secrets_dir_option = click.option(
     metavar="DIR",
     help="Read the secrets that jobs name from DIR/NAMESPACE/NAME, at each attempt.",
 )
+destinations_dir_option = click.option(
+    "--destinations-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Read the Apprise URLs of chat and e-mail destinations from DIR/NAMESPACE/NAME.",
+)
 
 
 def worker_options(default_queue: str, slots_help: str) -> Callable[[_F], _F]:

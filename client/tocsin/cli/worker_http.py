@@ -18,6 +18,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._worker_options import (
     check_target,
+    destinations_dir_option,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -190,12 +191,7 @@ def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext
 )
 @worker_options("notifications", "Maximum concurrent deliveries.")
 @secrets_dir_option
-@click.option(
-    "--destinations-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    metavar="DIR",
-    help="Read the Apprise URLs of chat and e-mail destinations from DIR/NAMESPACE/NAME.",
-)
+@destinations_dir_option
 @_network_options
 @cluster_options
 @pass_settings

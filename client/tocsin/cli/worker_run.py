@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import traceback
-from collections import defaultdict
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from tocsin._loading import LoadError, check_reference, load_worker
-from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli import _complete
+from tocsin.cli._grants import grant
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
 from tocsin.cli._worker_options import encodable, secrets_dir_option
@@ -122,16 +120,9 @@ def _check(worker: Worker, reference: str) -> None:
 
 def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
     """Grants the queues that the application needs, and syncs its jobs."""
-    wanted = defaultdict(set, default={*worker.queues})
-    for name, declaration in worker._declarations.items():
-        queue = declaration.document.job.queue or "default"
-        wanted[name.partition("/")[0]] |= {queue, "notifications"}
+    uses = [("default", queue) for queue in worker.queues]
+    uses += [(name, each.document.job.queue) for name, each in worker._declarations.items()]
     with settings.client() as client:
-        granted = {each.name: each for each in client.get_access().namespaces}
-        for name, queues in wanted.items():
-            policy = granted.get(name, NamespacePolicy(name, []))
-            if not queues <= {*policy.queues}:
-                policy = replace(policy, queues=sorted({*queues, *policy.queues}))
-                client.apply_access(AccessPolicy(namespaces=[policy]), merge=True)
+        grant(client, uses)
         if worker.app is not None or worker._declarations:
             click.echo(worker.sync(client, allow_empty=True))

@@ -1201,6 +1201,7 @@ class ListJobsRequest(_message.Message):
     filter: _builtins.str
     """Space-separated terms that must all match: `job=report`, `handler=shell`, `queue=default`,
     `namespace=prod`, `label.team=pay`, `paused=true`, `finished=true`, `alert=true`,
+    `result=FAILED` (of the last finished run),
     `dead_letters=true` or `key=eu` (the concurrency key). The namespace in a job name is optional.
     """
     stale_ok: _builtins.bool
@@ -2561,6 +2562,7 @@ class Backfill(_message.Message):
     BEGIN_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
+    LAST_TIME_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """The log index of the entry that started it, or 0 if it was only counted."""
     job: _builtins.str
@@ -2591,6 +2593,10 @@ class Backfill(_message.Message):
     def end_time(self) -> _timestamp_pb2.Timestamp:
         """When it stopped creating runs. Unset until then."""
 
+    @_builtins.property
+    def last_time(self) -> _timestamp_pb2.Timestamp:
+        """The latest nominal time that it would run. Set only if it was only counted, and found any."""
+
     def __init__(
         self,
         *,
@@ -2605,10 +2611,11 @@ class Backfill(_message.Message):
         begin_time: _timestamp_pb2.Timestamp | None = ...,
         end_time: _timestamp_pb2.Timestamp | None = ...,
         cancelled: _builtins.bool = ...,
+        last_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "end_time", b"end_time", "from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "end_time", b"end_time", "from_time", b"from_time", "last_time", b"last_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "end_time", b"end_time", "from_time", b"from_time", "id", b"id", "job", b"job", "max_concurrent_runs", b"max_concurrent_runs", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "end_time", b"end_time", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "max_concurrent_runs", b"max_concurrent_runs", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

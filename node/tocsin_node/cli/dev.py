@@ -9,8 +9,8 @@ import json
 import os
 import signal
 import time
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,30 +18,29 @@ import click
 
 from tocsin._loading import is_reference
 from tocsin._platform.files import lock
-from tocsin._specs.job_documents import FILE_BYTES_MAX, read_what_is_good
 from tocsin._transport import credentials
 from tocsin._transport.dev_folder import CREDENTIALS, FOLDER, is_own
-from tocsin.access import AccessPolicy, NamespacePolicy
-from tocsin.cli import _output
+from tocsin.cli import _output, _reload
 from tocsin.cli._children import Child
-from tocsin.cli._files import BadInput, list_files, read_text
+from tocsin.cli._files import BadInput
+from tocsin.cli._grants import QUEUES, grant
 from tocsin.cli._options import Settings, pass_settings, zone_option
 from tocsin.cli._runs import output_of
-from tocsin.cli.crontab import import_
-from tocsin.cli.job.files import apply
+from tocsin.cli._worker_options import destinations_dir_option, secrets_dir_option
 from tocsin.cli.run import print_change
-from tocsin.client import AsyncClient
-from tocsin.errors import InvalidArgument
+from tocsin.client import AsyncClient, Client
+from tocsin.errors import TocsinError
 from tocsin.types import Run, RunState
+from tocsin_node.cli._dev_source import Source
+from tocsin_node.cli._dev_workers import PYTHON, Workers
 from tocsin_node.config import Config
 from tocsin_node.security import provision
 
 CLUSTER_FILE = FOLDER / "cluster.yaml"
 NODE = "n1"
-QUEUES = ("default", "notifications")
 LOOPBACK = ("127.0.0.0/8", "::1/128")
-JOB_SUFFIXES = (".yaml", ".yml", ".json")
 START_S = 60.0
+STEP_S = 2.0  # for the calls that repeat, so that a dead node is noticed soon
 POLL_S = 0.1
 OUTPUT_LINES = 10
 
@@ -63,8 +62,13 @@ class _Source(click.Path):
     type=_Source(exists=True, path_type=Path),
 )
 @click.option(
-    "--reload", is_flag=True, help="Sync and restart MODULE:WORKER when a Python file changes."
+    "--reload/--no-reload",
+    default=None,
+    help="Load the jobs again when a file changes. If you pass --reload, a file that is invalid "
+    "at the start does not stop the command.  [default: reload]",
 )
+@secrets_dir_option
+@destinations_dir_option
 @click.option("--tz", metavar="ZONE", help="Time zone of a crontab.  [default: this machine's]")
 @click.option(
     "--allow-network",
@@ -81,30 +85,34 @@ def dev(
     /,
     *,
     source: Path | str | None,
-    reload: bool,
+    reload: bool | None,
+    secrets_dir: Path | None,
+    destinations_dir: Path | None,
     tz: str | None,
     networks: Sequence[str],
     verbose: bool,
 ) -> None:
     """Run a local node with shell, HTTP and notification workers, and print runs until Ctrl-C.
 
-    Loads a crontab, a job file or a directory of job files first. Given MODULE:WORKER, it syncs the
-    jobs of that Python worker and runs it too. Jobs, history and a generated credential are kept
-    in ./.tocsin. Other commands in this directory find the node there.
+    Loads a crontab, a job file or a directory of job files, and again after each save. The commands
+    of a job file run in its folder. Given MODULE:WORKER, it syncs the jobs of that Python worker
+    and runs it too. Jobs, history and a generated credential are kept in ./.tocsin. Other commands
+    in this directory find the node there.
 
     \b
     Examples:
       tocsin dev
       tocsin dev mycrontab
-      tocsin dev jobs.yaml
-      tocsin dev jobs:worker --reload
+      tocsin dev jobs.yaml --secrets-dir secrets
+      tocsin dev jobs:worker
     """
-    reference, source = (source, None) if isinstance(source, str) else (None, source)
-    if reload and reference is None:
-        raise click.UsageError("--reload applies only to MODULE:WORKER")
+    reference = source if isinstance(source, str) else None
+    files = Source(source, tz) if isinstance(source, Path) else None
+    if reload and source is None:
+        raise click.UsageError("--reload needs a file, a directory or MODULE:WORKER")
     if settings.target or settings.credentials:
         raise click.UsageError("tocsin dev runs its own node: omit -c, -e and --credentials")
-    if tz and (source is None or _holds_jobs(source)):
+    if tz and (files is None or files.has_jobs):
         raise click.UsageError("--tz applies only to a crontab")
     for variable in filter(
         os.environ.get, ("TOCSIN_ENDPOINTS", "TOCSIN_WEB_URLS", credentials.VARIABLE)
@@ -121,28 +129,44 @@ def dev(
         children.append(Child("node", "node", *arguments, verbose=verbose))
         while not children[0].ready.wait(POLL_S):
             _check(children)
-        queues = _grant_queues(settings, source)
-        if source is not None:
-            _load(source, tz)
-        with settings.client() as client:
-            revision = client.cluster_status().applied_index
-        common = [f"--credentials={CREDENTIALS}", *(f"--queue={queue}" for queue in queues)]
-        allowed = [f"--allow-network={network}" for network in (*LOOPBACK, *networks)]
-        workers = {"shell": [], "http": allowed, "notify": [*allowed, "--allow-commands"]}
-        for kind, own in workers.items():
-            children.append(Child(f"{kind} worker", "worker", kind, *common, *own, verbose=verbose))
+        secrets = [f"--secrets-dir={secrets_dir.absolute()}"] if secrets_dir else []
+        commands = _built_in(secrets, destinations_dir, networks)
         if reference is not None:
-            children.append(_application(reference, reload=reload))
-            while not reload and not children[-1].ready.wait(POLL_S):
+            commands[PYTHON] = [*_application(reference, reload=reload is not False), *secrets]
+        workers = Workers(children, commands, verbose=verbose)
+        watch = _reload.Watch(files.files if files and reload is not False else list)
+        with settings.client() as client, replace(settings, timeout_s=STEP_S).client() as quick:
+            stored = ((job.name, job.queue) for job in client.list_jobs())
+            grant(client, [("default", "default"), *stored])
+            revision = client.cluster_status().applied_index
+            if files is not None:
+                with _surviving_errors() if reload else contextlib.nullcontext():
+                    files.load(client)
+            workers.serve(_granted(client))
+            while reload is False and reference and not workers.current[PYTHON].ready.wait(POLL_S):
                 _check(children)
-        if address := config.node(NODE).web_address:
-            click.echo(f"dashboard: {_login_link(address, children)}")
-        click.echo(f"ready: data in {FOLDER}, queues {', '.join(queues)}; Ctrl-C stops")
-        if is_new and source is None and reference is None:
-            _output.note(
-                "next, in another shell: tocsin job create hello --every 5s --command date"
-            )
-        asyncio.run(_supervise(settings, children, revision))
+            if address := config.node(NODE).web_address:
+                click.echo(f"dashboard: {_login_link(address, children)}")
+            click.echo(f"ready: data in {FOLDER}, queues {', '.join(workers.queues)}; Ctrl-C stops")
+            if is_new and source is None:
+                _output.note(
+                    "next, in another shell: tocsin job create hello --every 5s --command date"
+                )
+
+            def step(uses: set[tuple[str, str]]) -> None:
+                _check(children[:1])
+                workers.check()
+                if files is not None and (name := watch.changed()):
+                    _output.note(f"{name} changed")
+                    with _surviving_errors():
+                        files.load(client)
+                with contextlib.suppress(TocsinError):  # The next step tries again.
+                    if uses:
+                        grant(quick, uses)
+                        uses.clear()
+                    workers.serve(_granted(quick))
+
+            asyncio.run(_supervise(settings, step, revision))
 
 
 @contextlib.contextmanager
@@ -191,49 +215,39 @@ def _check(children: Sequence[Child]) -> None:
             raise click.ClickException(failure)
 
 
-def _application(reference: str, *, reload: bool) -> Child:
+def _built_in(
+    secrets: Sequence[str], destinations_dir: Path | None, networks: Sequence[str]
+) -> dict[str, list[str]]:
+    common = [f"--credentials={CREDENTIALS}", *secrets]
+    sending = [*common, *(f"--allow-network={network}" for network in (*LOOPBACK, *networks))]
+    destinations = [f"--destinations-dir={destinations_dir}"] if destinations_dir else []
+    return {
+        "shell": ["shell", *common],
+        "http": ["http", *sending],
+        "notify": ["notify", *sending, "--allow-commands", *destinations],
+    }
+
+
+def _application(reference: str, *, reload: bool) -> list[str]:
     """Syncs and runs a worker against this node, whatever cluster its code names."""
     options = ["--for-dev", f"--config={CLUSTER_FILE.absolute()}", *(["--reload"] * reload)]
-    options.append(f"--credentials={CREDENTIALS.absolute()}")
-    return Child("Python worker", "worker", "run", reference, *options, verbose=True)
+    return ["run", reference, *options, f"--credentials={CREDENTIALS.absolute()}"]
 
 
-def _holds_jobs(source: Path) -> bool:
-    files = source.iterdir() if source.is_dir() else [source]
-    return any(file.suffix.lower() in JOB_SUFFIXES for file in files)
+def _granted(client: Client) -> list[str]:
+    granted = {queue for each in client.get_access().namespaces for queue in each.queues}
+    return sorted({*QUEUES, *granted})
 
 
-def _grant_queues(settings: Settings, source: Path | None) -> list[str]:
-    """Grants the queues that the file needs, and returns all granted queues."""
-    wanted: dict[str, set[str]] = defaultdict(lambda: {*QUEUES}, default={*QUEUES})
-    if source is not None and _holds_jobs(source):
-        files = list_files([str(source)], recursive=True).files
-        texts = {name: read_text(name, "a job file", FILE_BYTES_MAX) for name in files}
-        for document in read_what_is_good(texts).good:
-            wanted[document.name.partition("/")[0]].add(document.job.queue or "default")
-    policies = [NamespacePolicy(name, sorted(queues)) for name, queues in wanted.items()]
-    with settings.client() as client:
-        for policy in policies:
-            with contextlib.suppress(InvalidArgument):  # loading reports it, with file and line
-                client.apply_access(AccessPolicy(namespaces=[policy]), merge=True)
-        return sorted({queue for each in client.get_access().namespaces for queue in each.queues})
-
-
-def _load(source: Path, tz: str | None) -> None:
-    if _holds_jobs(source):
-        _invoke(apply, "--recursive", f"--file={source}")
-        return
-    arguments = [*([f"--tz={tz}"] if tz else []), "--", str(source)]
+@contextlib.contextmanager
+def _surviving_errors() -> Iterator[None]:
     try:
-        _invoke(import_, "--prune", *arguments)
-    except click.UsageError:  # pruning is unsafe with refused lines; any other error repeats
-        _invoke(import_, *arguments)
-        _output.note("warning: jobs that were imported from this file earlier are kept")
-
-
-def _invoke(command: click.Command, *arguments: str) -> None:
-    with command.make_context("", list(arguments), parent=click.get_current_context()) as ctx:
-        command.invoke(ctx)
+        yield
+    except (click.ClickException, TocsinError, OSError) as error:
+        message = error.format_message() if isinstance(error, click.ClickException) else error
+        for line in f"error: {message}".splitlines():
+            _output.note(line)
+        _output.note("the stored jobs keep running; waiting for a file to change")
 
 
 def _login_link(address: str, children: Sequence[Child]) -> str:
@@ -254,19 +268,28 @@ def _login_link(address: str, children: Sequence[Child]) -> str:
     return f"no login link from {address}; --verbose shows its log"
 
 
-async def _supervise(settings: Settings, children: Sequence[Child], revision: int) -> None:
-    watch = asyncio.create_task(_print_runs(settings, revision))
+async def _supervise(
+    settings: Settings, step: Callable[[set[tuple[str, str]]], None], revision: int
+) -> None:
+    """Prints runs, and calls `step` with the jobs and queues of those that wait."""
+    waiting: set[tuple[str, str]] = set()
+    uses: set[tuple[str, str]] = set()  # Only `step` changes it while its thread runs.
+    watch = asyncio.create_task(_print_runs(settings, revision, waiting))
     while not watch.done():
-        _check(children)
-        await asyncio.wait([watch], timeout=1)
+        uses |= waiting
+        waiting.clear()
+        await asyncio.to_thread(step, uses)
+        await asyncio.wait([watch], timeout=_reload.POLL_S)
     await watch
 
 
-async def _print_runs(settings: Settings, revision: int) -> None:
+async def _print_runs(settings: Settings, revision: int, waiting: set[tuple[str, str]]) -> None:
     async with AsyncClient(CLUSTER_FILE, credentials=CREDENTIALS, timeout=START_S) as client:
         async for changes in client.watch_runs(from_revision=revision):
             for run in changes.runs:
-                if run.state is not RunState.PENDING:
+                if run.state is RunState.PENDING:
+                    waiting.add((run.job, run.queue))
+                else:
                     print_change(settings, run)
                 if run.state not in (RunState.PENDING, RunState.LEASED):
                     for line in _output.lines_of(_last_output(run))[-OUTPUT_LINES:]:

@@ -49,6 +49,11 @@ class Config:
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
 
     @property
+    def is_dev(self) -> bool:
+        """Whether this is the file that `tocsin dev` writes."""
+        return self.cluster_id == "dev" and self.path.parts[-2:] == (".tocsin", "cluster.yaml")
+
+    @property
     def node_ids(self) -> tuple[str, ...]:
         return tuple(node.id for node in self.nodes)
 

@@ -125,6 +125,8 @@ def backfill(
 
 def _note_end(counted: Backfill, to_time: datetime | None) -> None:
     """Prints where the backfill ends, because --to with a date leaves out most of that day."""
+    if counted.last_time:
+        _output.note(f"the last occurrence included is {shown_instant(counted.last_time)}")
     if to_time and to_time == counted.to_time and to_time.timestamp() % DAY_S == 0:
         day = to_time.astimezone(UTC).date()
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")

@@ -183,7 +183,7 @@ def apply(
     for document, result in refused:
         _output.note(f"error: {document.where}: {document.explain(result.message)}")
     if dry_run or not tried_only:
-        _note_past(
+        note_past(
             document for document, result in zip(documents, results, strict=True) if result.created
         )
     if refused and tried_only and not dry_run:
@@ -241,7 +241,7 @@ def diff(
         if not changes:
             _output.note("no changes")
     created = {change.name for change in changes if change.created}
-    _note_past(document for document in read.good if document.name in created)
+    note_past(document for document in read.good if document.name in created)
     if changes:
         ctx.exit(CHANGES_FOUND)
 
@@ -354,7 +354,7 @@ def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
         return []
 
 
-def _note_past(new: Iterable[Document]) -> None:
+def note_past(new: Iterable[Document]) -> None:
     """Says which new jobs run at once since a time of theirs is over, as after an export."""
     now = datetime.now(UTC)
     names = [

@@ -81,12 +81,16 @@ class Caller:
         granted = (access.policy(namespace).queues for namespace in self.scopes[Role.VIEWER])
         return self.scopes[Role.WORKER].union(*granted)
 
-    def require_job(self, access: Access, name: str, spec: JobSpec) -> None:
-        """Checks that the caller may store this definition."""
+    def require_job(self, access: Access, name: str, spec: JobSpec, *, is_dev: bool) -> None:
+        """Checks that the caller may store this definition.
+
+        Args:
+            is_dev: An admin needs no grant, because `tocsin dev` adds it when a run waits.
+        """
         self.require(Role.EDITOR, namespace_of(name))
         for after in spec.after:
             self.require(Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}")
-        if access.withholds(spec.queue, name):
+        if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):
             granted = ", ".join(access.policy(namespace_of(name)).queues) or "none"
             raise RequestError(
                 "PERMISSION_DENIED",

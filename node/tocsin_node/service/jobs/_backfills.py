@@ -73,10 +73,12 @@ class Backfills(ServiceBase):
             from_ms = max(from_ms, self._replica.state.ledger[name].floor_ms + 1)
         again = request.request_id if request.again else ""
         order = Order(name, from_ms, to_ms, at_once, again)
-        total = await self._count(order)
+        total, last_ms = await self._count(order)
         if request.validate_only or not total:
             planned = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, total)
-            return job_pb2.BackfillJobResponse(backfill=_proto(planned, unfinished=0))
+            counted = _proto(planned, unfinished=0)
+            _convert.put_time(counted.last_time, last_ms)
+            return job_pb2.BackfillJobResponse(backfill=counted)
         change = await self._begin(key, job.uid, order, total, context)
         return job_pb2.BackfillJobResponse(backfill=self._told(change))
 
@@ -128,22 +130,23 @@ class Backfills(ServiceBase):
         await self._change(decide, context)
         return job_pb2.CancelBackfillResponse(backfill=self._newest(name))
 
-    async def _count(self, order: Order) -> int:
-        """How many occurrences an order is about.
+    async def _count(self, order: Order) -> tuple[int, int | None]:
+        """The number of occurrences that an order would run, and the time of the last.
 
         Raises:
             RequestError: they are too many for one.
         """
-        total, pace = 0, self._slices.begin()
+        total, last_ms, pace = 0, None, self._slices.begin()
         found = candidates(self._replica.state, order, order.from_ms - 1)
-        for number, (_, _, allowed) in enumerate(found):
-            total += allowed
+        for number, (time_ms, _, allowed) in enumerate(found):
+            if allowed:
+                total, last_ms = total + 1, time_ms
             if total > TOTAL_MAX or number > LOOKED_AT_MAX:
                 message = f"more than {TOTAL_MAX} occurrences; backfill a shorter period"
                 raise admission.refuse_field("to_time", message, "fewer")
             if number % 100 == 0:
                 await pace.look()
-        return total
+        return total, last_ms
 
     def _newest(self, name: str) -> job_pb2.Backfill | None:
         """The newest backfill of a job.

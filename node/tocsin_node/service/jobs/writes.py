@@ -52,6 +52,7 @@ class JobWrites(ServiceBase):
         super().__init__(replica)
         self._stalls = stalls
         self._zones = zones
+        self._is_dev = replica.config.is_dev
         self._may_plan_zones = may_plan_zones
         self._reader = _apply.Reader(replica.config)
         self._shapes = Shapes(lambda: replica.state, self._resolved)
@@ -64,7 +65,7 @@ class JobWrites(ServiceBase):
         spec = admission.job_spec(request.job, faults, self._replica.config)
         key = self._key(context, "CreateJob", request.request_id, faults, name, spec)
         faults.refuse_if_any()
-        context.caller.require_job(self._replica.state.access, name, spec)
+        self._require_permission(context, name, spec)
 
         def decide() -> Command | Known:
             if self._repeated(key) is None:
@@ -98,7 +99,7 @@ class JobWrites(ServiceBase):
             request.allow_missing,
         )
         faults.refuse_if_any()
-        context.caller.require_job(self._replica.state.access, name, spec)
+        self._require_permission(context, name, spec)
 
         def decide() -> Command | Known:
             index = self._repeated(key)
@@ -187,10 +188,13 @@ class JobWrites(ServiceBase):
                 await time_slice.pause_if_expired()  # shortening a long error is slow
         return response
 
+    def _require_permission(self, context: CallContext, name: str, spec: JobSpec) -> None:
+        context.caller.require_job(self._replica.state.access, name, spec, is_dev=self._is_dev)
+
     def _permitted(self, one: Wanted | RequestError, context: CallContext) -> Wanted | RequestError:
         if isinstance(one, Wanted):
             try:
-                context.caller.require_job(self._replica.state.access, one.name, one.shape)
+                self._require_permission(context, one.name, one.shape)
             except RequestError as denial:
                 return denial
         return one
