@@ -415,6 +415,7 @@ class JobCalls(RunCalls):
             >>> run.wait(timeout=60, check=True).result_json
             {'region': 'eu'}
         """
+        _refuse_function(name)
         request = job_pb2.TriggerJobRequest(
             name=name,
             payload_override=None if payload is None else _convert.to_payload(payload),
@@ -743,3 +744,10 @@ def _in_messages(batch: job_pb2.ApplyJobsRequest) -> job_pb2.ApplyJobsRequest:
         message.MergeFromString(definitions[place])
         message.name, message.payload = name, payload
     return request
+
+
+def _refuse_function(name: object) -> None:
+    if callable(name):
+        own = getattr(name, "__name__", "given")
+        declared = f"; call {own}.using(client).trigger(...)" if hasattr(name, "using") else ""
+        raise TypeError(f"trigger takes the name of a job, not the function {own}{declared}")

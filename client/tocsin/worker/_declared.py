@@ -73,6 +73,9 @@ class JobFunction(Protocol[_P, _R_co]):
         """Returns a copy that triggers with this client and these options of `Client.trigger`."""
 
 
+_CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).trigger(...)"}
+
+
 @dataclass(frozen=True)
 class Triggering:
     """The methods of a `JobFunction`."""
@@ -100,6 +103,9 @@ class Triggering:
         )
         for attribute in ("name", "trigger", "trigger_async", "payload", "using"):
             setattr(made, attribute, getattr(self, attribute))
+        for attribute, call in _CELERY_METHODS.items():
+            if not hasattr(original, attribute):  # It may be another library's task as well.
+                setattr(made, attribute, functools.partial(_refuse, made.__name__, attribute, call))
         vars(made).update(
             {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_payload": self.job_payload}
         )
@@ -146,6 +152,10 @@ class Triggering:
         payload = self.payload(*args, **kwargs)
         # Replacing the payload needs a higher role, so it is sent only if it adds something.
         return {**self.options, "payload": payload if args or kwargs else None}
+
+
+def _refuse(name: str, attribute: str, call: str, /, *args: Any, **kwargs: Any) -> None:
+    raise AttributeError(f"a Tocsin job has no {attribute}(): call {name}.{call}")
 
 
 @contextlib.contextmanager

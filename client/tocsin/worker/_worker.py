@@ -226,7 +226,7 @@ class Worker(Application):
 
         Raises:
             ValueError: The name is invalid or taken, or `executor` is unknown.
-            TypeError: `function` is not callable.
+            TypeError: `function` is not callable, or an option has the wrong type.
 
         Example:
             >>> def checksum(ctx: Context, payload: bytes) -> bytes:
@@ -243,6 +243,15 @@ class Worker(Application):
             raise ValueError(f"a handler called {name!r} is already registered")
         if executor not in ("thread", "process"):
             raise ValueError(f"executor is {executor!r}: it must be 'thread' or 'process'")
+        if retry and not isinstance(retry, Retry):
+            count = retry if type(retry) is int else 3
+            raise TypeError(
+                f"retry is {retry!r}: pass retry=Retry(max_attempts={count}), which can only lower "
+                "the job's max_attempts"
+            )
+        for option, value in (("timeout", timeout or timedelta()), ("grace", grace)):
+            if not isinstance(value, timedelta):
+                raise TypeError(f"{option} is {value!r}: pass a datetime.timedelta")
         self._handlers[name] = Handler(
             name=name,
             function=function,
