@@ -186,13 +186,17 @@ def test_job_names_complete_where_a_job_or_a_run_is_allowed(client, command):
 def real():
     """The command line on an in-process cluster, and a client of it."""
     with Cluster.embedded() as cluster, cluster.sync_client() as client:
-        settings = Settings(open_client=lambda _: nullcontext(client))
-        yield lambda line: CliRunner().invoke(cli, line.split(), obj=settings), client
+
+        def tocsin(line):
+            settings = Settings(open_client=lambda _: nullcontext(client))
+            return CliRunner().invoke(cli, line.split(), obj=settings)
+
+        yield tocsin, client
 
 
 def test_commands_on_a_cluster(real, tmp_path):
     tocsin, client = real
-    client.apply_job("ops/daily", handler="h", schedules=[Cron("0 2 * * *")])
+    client.apply_job("ops/daily", handler="h", schedule=Cron("0 2 * * *"))
     backfill = "job backfill ops/daily --again --dry-run --from 2020-12-18"
     done = tocsin(f"{backfill} --to 2020-12-24")
     assert done.stdout == "would run 6 occurrences\n"

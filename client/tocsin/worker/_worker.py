@@ -243,15 +243,7 @@ class Worker(Application):
             raise ValueError(f"a handler called {name!r} is already registered")
         if executor not in ("thread", "process"):
             raise ValueError(f"executor is {executor!r}: it must be 'thread' or 'process'")
-        if retry and not isinstance(retry, Retry):
-            count = retry if type(retry) is int else 3
-            raise TypeError(
-                f"retry is {retry!r}: pass retry=Retry(max_attempts={count}), which can only lower "
-                "the job's max_attempts"
-            )
-        for option, value in (("timeout", timeout or timedelta()), ("grace", grace)):
-            if not isinstance(value, timedelta):
-                raise TypeError(f"{option} is {value!r}: pass a datetime.timedelta")
+        _check_types(retry, timeout=timeout or timedelta(), grace=grace)
         self._handlers[name] = Handler(
             name=name,
             function=function,
@@ -557,3 +549,15 @@ def _seldom_collecting() -> Iterator[None]:
 async def _quietly(session: Session) -> None:
     quiet_poller(asyncio.get_running_loop())
     await session.run()
+
+
+def _check_types(retry: object, **durations: object) -> None:
+    if retry and not isinstance(retry, Retry):
+        count = retry if type(retry) is int else 3
+        raise TypeError(
+            f"retry is {retry!r}: pass retry=Retry(max_attempts={count}), which can only lower "
+            "the job's max_attempts"
+        )
+    for option, value in durations.items():
+        if not isinstance(value, timedelta):
+            raise TypeError(f"{option} is {value!r}: pass a datetime.timedelta")
