@@ -131,3 +131,9 @@ def test_renewal_needs_the_ca_key_and_signs_no_foreign_certificate():
     assert "ca.key cannot be read" in tocsin("certs renew prod/n1/certs", 2)
     assert "not a node certificate of this CA" in tocsin("certs renew prod", 2)
     assert files() == before
+
+
+def test_local_nodes_start_from_their_folders_without_a_copy():
+    output = tocsin("cluster init prod n1=localhost:7101 n2=127.0.0.1:7201 n3=127.0.0.1:7301")
+    assert "scp" not in output
+    assert "tocsin node -c prod/n2/cluster.yaml --node n2" in output

@@ -148,3 +148,29 @@ def test_sharing_a_queue_prints_a_plan_once(sh):
     assert "plan: namespace backup: queues backup" in printed
     assert "queue backup will be shared by the namespaces backup, ops" in printed
     assert "plan:" not in sh("tocsin access grant ops --queue backup --max-jobs 5 2>&1")
+
+
+def test_a_paused_restore_runs_nothing_until_it_is_reviewed(sh):
+    sh("tocsin access onboard red && tocsin queue pause other --note mine")
+    sh("tocsin job create red/once --queue red --command \"echo ran >> '$PWD/ran'\"")
+    run = sh("tocsin job trigger red/once -o name && tocsin cluster backup saved").split()[0]
+    sh.scratch.kill("n1")
+    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml --paused")
+    sh.scratch.start_node("n1")
+    sh("tocsin worker shell --queue red --credentials red-worker.cred &")
+    (worker,) = sh.background
+    assert any("token reactivate" in line for line in worker.stderr)
+
+    assert len(sh("tocsin token list --suspended -o name").split()) == 2
+    assert "after the backup are lost" in sh("tocsin token reactivate red-worker --yes 2>&1")
+    assert any("connected to" in line for line in worker.stderr)
+    assert "suspended" in sh("tocsin whoami --credentials red-editor.cred", 6)
+    assert "run red/once: 1 waiting" in sh("tocsin cluster resume --dry-run")
+    assert "--yes" in sh("tocsin cluster resume", 2)
+    assert not (sh.folder / "ran").exists()
+
+    assert sh("tocsin cluster resume --yes -o name").split() == ["red"]
+    sh(f"tocsin run wait {run}")
+    assert (sh.folder / "ran").read_text() == "ran\n"
+    assert sh("tocsin cluster resume -o name").split() == []
+    assert sh("tocsin queue list --filter paused=true -o name").split() == ["other"]

@@ -2,10 +2,12 @@
 
 import json
 import shutil
+import time
 
 import pytest
 from click.testing import CliRunner
 
+from tests.support.cluster import PATIENCE_S
 from tests.support.raft import new_cluster
 from tocsin.cli import cli
 from tocsin_node.config import load
@@ -31,6 +33,7 @@ def restore(tmp_path):
         common = ["-c", str(scratch.config), "-o", "json", "--node", node]
         return CliRunner().invoke(cli, ["restore", str(tmp_path / file), *common, *flags])
 
+    run.scratch = scratch
     return run
 
 
@@ -80,3 +83,54 @@ async def test_peers_refuse_another_file_under_the_same_incarnation(new_cluster,
     await cluster.until(lambda: back.engine.has_vote and back.values == leader.values)
     assert fault() == ""
     assert back.engine._folder.backup == leader.engine._folder.backup
+
+
+def test_a_repeated_restore_keeps_its_values_until_the_node_has_started(restore, tmp_path):
+    first = restore("monday", "n1", "--paused")
+    made = json.loads(first.stdout)
+    assert made["paused"]
+    assert restore("monday", "n1", "--paused").stdout == first.stdout
+    for other in (["sunday", "n1", "--paused"], ["monday", "n1"]):
+        assert "is not empty" in restore(*other).stderr
+
+    same = ("--at", made["firstIndex"], "--incarnation", made["incarnation"])
+    assert "is not the backup" in restore("sunday", "n2", *same).stderr
+    for _ in range(2):
+        assert json.loads(restore("monday", "n2", *same).stdout)["paused"]
+
+    cluster_id = load(tmp_path / "cluster.yaml").cluster_id
+    backup.DataDir.claim(tmp_path / "data/n1", cluster_id=cluster_id, node_id="n1").release()
+    assert "is not empty" in restore("monday", "n1", "--paused").stderr
+
+
+def test_status_and_doctor_name_separate_restores(restore, tmp_path):
+    for node in ("n1", "n2", "n3"):
+        assert restore("monday", node).exit_code == 0
+    scratch = restore.scratch
+
+    def tocsin(*words):
+        return CliRunner().invoke(cli, [*words, "-c", str(scratch.config)])
+
+    def refusals(printed):
+        statuses = [each["status"] for each in json.loads(printed or "{}").get("nodes", ())]
+        members = [member for status in statuses if status for member in status["members"]]
+        return sum(bool(each.get("replicationFault")) for each in members)
+
+    try:
+        for node in scratch.node_ids:
+            scratch.start_node(node)
+        deadline = time.monotonic() + PATIENCE_S
+        while refusals(tocsin("cluster", "status", "-o", "json").stdout) < 6:
+            assert time.monotonic() < deadline
+            time.sleep(0.2)
+        status = tocsin("cluster", "status")
+        assert status.exit_code == 5
+        assert "different backup restore" in status.stderr
+        assert "no quorum: the nodes refuse each other" in status.stdout
+        findings = json.loads(tocsin("doctor", "-o", "json").stdout)["findings"]
+    finally:
+        scratch.stop()
+    links = [each for each in findings if each["check"] == "links"]
+    assert links
+    assert all("different backup restore" in each["message"] for each in links), links
+    assert all("one --incarnation" in each["fix"] for each in links)

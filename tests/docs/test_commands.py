@@ -186,12 +186,10 @@ def test_recovery_page(page):
     run("tocsin job create after --command true")
     for node in page.cluster.node_ids:
         page.stop(node)
-    printed = page.through("tocsin restore")
-    at, incarnation = re.findall(r"(?:continues at|incarnation) (\w+)", printed)
-    for node in ("n2", "n3"):
-        run(f"tocsin restore monday.tocsin --at {at} --incarnation {incarnation} --node {node}")
+    page.through("tocsin restore")
     for node in page.cluster.node_ids:
         page.cluster.start_node(node)
+    wait_until_healthy()
     page.up_to("mv data/n3")
     assert job_names() == ["default/before"]
     page.stop("n3")

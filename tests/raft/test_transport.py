@@ -477,7 +477,9 @@ async def test_a_node_that_is_refused_says_so_once(new_end, caplog):
     await new_end.until(lambda: one.transport.refusals[Refusal.REFUSED_US] >= 3)
     [line] = [line for line in caplog.messages if line.startswith("n1")]
     assert "n1 is refused by n2 at 127.0.0.1:" in line
-    assert line.endswith("start it on an empty one with: tocsin node --node n1 --rejoin")
+    assert line.endswith(
+        "start it on an empty one with: tocsin node --node n1 --rejoin -c CLUSTER_FILE"
+    )
 
 
 async def test_a_folder_remembers_itself_and_its_peers(tmp_path):

@@ -248,7 +248,7 @@ class SimLinks(pysyncobj.transport.Transport):  # type: ignore[misc]
         self._on_fatal = _["on_fatal"]
         self._identity = _["identity"]
         self.rejoining: set[str] = set()
-        self.other_restores: dict[str, str] = {}
+        self.mismatches: dict[str, str] = {}
 
     def introduce_as(self, identity: Any) -> None:
         self._identity = identity

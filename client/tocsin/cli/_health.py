@@ -23,6 +23,8 @@ NODE_TIMEOUT_S = 3.0
 CONNECTIONS_MAX = 32
 
 EXIT_DEGRADED = 8
+# The note that the leader puts on the queues of a paused restore.
+RESTORE_PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 
 
 @dataclass(frozen=True)
@@ -110,8 +112,34 @@ class Health:
         is_new = not any(answer.term or answer.rejoining for answer in self.answers)
         return is_new and not self.leader and len(self.answers) < len(self.nodes)
 
+    def refusals(self, node_id: str) -> dict[str, str]:
+        """Why the node and a running peer refuse each other, by peer. Only one end may know."""
+        running = {answer.node_id for answer in self.answers}
+        found = {}
+        for answer in self.answers:
+            for member in answer.members:
+                if member.reachable or not member.replication_fault or member.id not in running:
+                    continue
+                text = f"{answer.node_id} refuses {member.id}: {member.replication_fault}"
+                if answer.node_id == node_id:
+                    found[member.id] = text
+                elif member.id == node_id:
+                    found.setdefault(answer.node_id, text)
+        return found
+
+    @property
+    def blocking_refusal(self) -> str:
+        """One of the refusals, if they keep a running majority from electing a leader."""
+        up = {node.status.node_id for node in self.nodes if node.status and not node.learner}
+        needed, refused = majority(self.voters), [self.refusals(each) for each in sorted(up)]
+        if self.leader or len(up) < needed or any(len(up - set(r)) >= needed for r in refused):
+            return ""
+        return next(iter(refused[0].values()))
+
     def why_no_leader(self) -> tuple[str, str]:
         """The likely reason that there is no leader, and the remedy."""
+        if refusal := self.blocking_refusal:
+            return "the nodes are running, but refuse each other", refusal
         if self.awaits_founders:
             down = ", ".join(node.id for node in self.nodes if node.status is None)
             return (

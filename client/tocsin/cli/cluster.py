@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,12 +12,12 @@ from typing import Any
 import click
 
 from tocsin.cli import _complete, _output
-from tocsin.cli._health import EXIT_DEGRADED, Health, Node, ask_nodes, majority
+from tocsin.cli._health import EXIT_DEGRADED, RESTORE_PAUSE_NOTE, Health, Node, ask_nodes, majority
 from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.errors import NoLeader, Unavailable
-from tocsin.types import Backup, ClusterStatus, Member, NodeRole, Restored
+from tocsin.errors import ApiError, NoLeader, Unavailable
+from tocsin.types import Backup, ClusterStatus, Member, NodeRole, QueueKind, Restored
 
 IN_FLIGHT_SHOWN = 10
 # Entries that a node may be behind and still be taken for a backup in place of the leader.
@@ -28,6 +29,7 @@ BACKUP_LAG_MAX = 100
     lazy={
         "init": ("tocsin_node.cli.cluster_init", "Write the files for a cluster on several hosts."),
         "member": ("tocsin.cli.member", "List, add and remove nodes."),
+        "resume": ("tocsin.cli.resume", "Review and end the pause of a restore."),
         "tzdata": ("tocsin.cli.tzdata", "Update the time zone database."),
     },
 )
@@ -75,6 +77,8 @@ def status(ctx: click.Context, settings: Settings) -> None:
         name=health.leader,
         text=lambda: _print_nodes(health),
     )
+    if health.leader and health.restored is not None and settings.output in ("table", "wide"):
+        _note_restore_pause(settings)
     if not health.leader:
         reason, remedy = health.why_no_leader()
         raise NoLeader(f"no leader: {reason}", hint=remedy)
@@ -293,7 +297,9 @@ def _print_nodes(health: Health) -> None:
         right=[False, False, False, True, True, True, True, True, False, False, True, False, False],
         spare=("COMMIT", "APPLIED", "TZDATA", "TERM", "SKEW", "VERSION", "API"),
     )
-    if health.awaits_founders:
+    if health.blocking_refusal:
+        click.echo("no quorum: the nodes refuse each other")
+    elif health.awaits_founders:
         click.echo(f"not founded: {len(health.answers)} of {len(health.nodes)} founders are up")
     else:
         hidden = health.out_of_reach
@@ -371,6 +377,13 @@ def _clock_words(status: ClusterStatus) -> str:
     time = "-" if status.cluster_time is None else f"{status.cluster_time:%Y-%m-%dT%H:%M:%S.%f}"
     source = sources.get(status.clock_source, "source not yet reported by a leader")
     return f"clock {time[:-3]}Z: {source}; tzdata {status.tzdata_version or '-'}"
+
+
+def _note_restore_pause(settings: Settings) -> None:
+    with contextlib.suppress(ApiError), settings.client() as client:
+        paused = client.list_queues(QueueKind.QUEUE, "paused=true", stale_ok=True)
+        if count := sum(each.pause_note == RESTORE_PAUSE_NOTE for each in paused):
+            click.echo(f"{_counted(count, 'queue')} paused by the restore (tocsin cluster resume)")
 
 
 def _print_restored(restored: Restored) -> None:

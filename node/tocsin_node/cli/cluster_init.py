@@ -7,6 +7,7 @@ from shlex import quote
 
 import click
 
+from tocsin._transport.addresses import is_loopback
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin_node.cli.certs import days_option
@@ -43,6 +44,8 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
     hosts = {node.id: node.raft_address.rpartition(":")[0] for node in config.nodes}
     shared = len(set(hosts.values())) < len(hosts)
     homes = {node_id: f"tocsin-{node_id}" if shared else "tocsin" for node_id in hosts}
+    local = {node.id for node in config.nodes if is_loopback(node.raft_address)}
+    homes |= {node_id: str(folder / node_id) for node_id in local}
     click.echo(f"Wrote cluster {config.cluster_id} to {folder}.")
     click.echo(f"Keep {folder / 'ca.key'} safe and off the nodes: it renews their certificates.")
     if source is not None:
@@ -51,14 +54,15 @@ def init(*, folder: Path, members: tuple[str, ...], source: Path | None, days: i
         for node_id in hosts:
             old, new = existing.node_data_dir(node_id), quote(str(folder / node_id / "data"))
             click.echo(f"  mkdir {new} && mv {quote(str(old))} {new}")
-    click.echo("\nCopy each folder to its host:")
-    for node_id, host in hosts.items():
+    if remote := {node_id: host for node_id, host in hosts.items() if node_id not in local}:
+        click.echo("\nCopy each folder to its host:")
+    for node_id, host in remote.items():
         click.echo(f"  scp -r {quote(str(folder / node_id))} {quote(f'{host}:{homes[node_id]}')}")
     first = " --new-cluster" if len(hosts) == 1 and source is None else ""
     soon = f", all of them within {provision.FOUNDING_DAYS} days" if len(hosts) > 1 else ""
     click.echo(f"\nStart the nodes{soon if source is None else ''}:")
     for node_id, host in hosts.items():
-        file = f"{homes[node_id]}/cluster.yaml"
+        file = quote(f"{homes[node_id]}/cluster.yaml")
         click.echo(f"  tocsin node -c {file} --node {node_id}{first}  # on {host}")
     click.echo("\nConnect:")
     click.echo(

@@ -17,6 +17,7 @@ from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, output_option, pass_settings
 from tocsin_node.config import Config
 from tocsin_node.raft.errors import RaftError
+from tocsin_node.raft.storage.backup import starts_paused
 from tocsin_node.recovery import restore as restoring
 
 ALL = "all"
@@ -31,6 +32,9 @@ SHOWN = 20  # runs that are listed for people
     metavar="ID",
     show_default=True,
     help="Node whose data directory to create.",
+)
+@click.option(
+    "--paused", is_flag=True, help="Start with every queue paused, until tocsin cluster resume."
 )
 @click.option(
     "--floor",
@@ -61,6 +65,7 @@ def restore(
     *,
     backup: Path,
     node: str,
+    paused: bool,
     floor: int,
     at: int | None,
     incarnation: str,
@@ -75,12 +80,12 @@ def restore(
 
     All nodes must start from identical data. On several machines, restore one node first, then copy
     the same file to each other machine and pass the --at and --incarnation values that it printed.
-    A different file is refused.
+    A different file is refused. Until the nodes start, repeating the command is safe.
 
     \b
     Examples:
       tocsin restore monday.tocsin
-      tocsin restore monday.tocsin --node n1 -c cluster.yaml
+      tocsin restore monday.tocsin --node n1 -c cluster.yaml --paused
     """
     if (at is None) != (not incarnation):
         raise click.UsageError("--at and --incarnation must be given together")
@@ -90,7 +95,9 @@ def restore(
     if node not in (ALL, *config.node_ids):
         known = ", ".join(config.node_ids)
         raise click.UsageError(f"{settings.cluster_file} has no node {node!r}; it lists {known}")
-    made, plan = _make(config, node, backup, floor=floor, at=at, incarnation=incarnation)
+    made, plan = _make(
+        config, node, backup, floor=floor, at=at, incarnation=incarnation, paused=paused
+    )
     hosts = {
         split_address(each.raft_address)[0]
         for each in config.nodes
@@ -102,6 +109,7 @@ def restore(
             f" and add: --at {plan.at} --incarnation {plan.incarnation} --node ID"
         )
     again = ["tocsin", "restore", str(backup), "-c", str(settings.cluster_file)]
+    again += ["--data-dir", data_dir] if data_dir else []
     again += ["--at", str(plan.at), "--incarnation", plan.incarnation, "--node"]
     # With --at, this is a later host, and the first one has printed the commands for all.
     missing = [id_ for id_ in config.node_ids if id_ not in made] if at is None else []
@@ -113,6 +121,7 @@ def restore(
             "firstIndex": str(plan.at),
             "incarnation": plan.incarnation,
             "folders": {node_id: str(folder) for node_id, folder in made.items()},
+            "paused": starts_paused(plan.incarnation),
             "inFlightRuns": list(plan.in_flight),
         },
         name=plan.incarnation,
@@ -125,11 +134,11 @@ def _make(
 ) -> tuple[dict[str, Path], restoring.Plan]:
     """The folders, by node id, and what was decided for them."""
     try:
-        plan = restoring.plan(config, backup, **decided)
         wanted = config.node_ids if node == ALL else [node]
+        plan = restoring.plan(config, backup, node_ids=wanted, **decided)
         for node_id in wanted:
             folder = config.node_data_dir(node_id)
-            if folder.exists() and any(folder.iterdir()):
+            if node_id not in plan.existing and folder.exists() and any(folder.iterdir()):
                 # Before the first is made: folders of two restores would not work together.
                 raise click.ClickException(
                     f"{folder} is not empty: stop the node, move its folder away and keep it"
@@ -143,7 +152,8 @@ def _tell(
     plan: restoring.Plan, made: dict[str, Path], missing: list[str], again: list[str]
 ) -> None:
     for node_id, folder in made.items():
-        click.echo(f"{node_id}  {_output.safe(str(folder))}")
+        repeated = "  (already restored)" if node_id in plan.existing else ""
+        click.echo(f"{node_id}  {_output.safe(str(folder))}{repeated}")
     click.echo(f"restored entry {plan.backup_index} of the backup; the log continues at {plan.at}")
     click.echo(f"incarnation {plan.incarnation}")
     if plan.in_flight:
@@ -152,6 +162,8 @@ def _tell(
             click.echo(f"  {_output.safe(name)}")
         if len(plan.in_flight) > SHOWN:
             click.echo("  and more: tocsin cluster status -o json, once the cluster is up")
+    if starts_paused(plan.incarnation):
+        click.echo("dispatch starts paused; once the nodes are up, run: tocsin cluster resume")
     if missing:
         _output.note(f"copy {plan.backup} from this machine to the others; no other file will do")
     for node_id in missing:

@@ -14,6 +14,7 @@ from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
 from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.leader.paused_restore import pause_queues
 from tocsin_node.raft.engine import (
     EngineStopped,
     LeaderEvent,
@@ -21,6 +22,7 @@ from tocsin_node.raft.engine import (
     RaftError,
     Role,
 )
+from tocsin_node.raft.storage.backup import starts_paused
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import essential
 
@@ -137,6 +139,8 @@ class Leadership:
         await self._find_time(term)
         while self._elected_term == term:
             try:
+                if any(starts_paused(each.incarnation) for each in self._begin_incarnation()):
+                    await pause_queues(self._replica)
                 # In one entry: nothing of an older incarnation survives into the new term.
                 await self._replica.execute_many(
                     [*self._begin_incarnation(), self._begin_term(term)], reserved=True

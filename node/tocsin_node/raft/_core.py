@@ -383,8 +383,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def replication_fault(self, node: PeerNode) -> str:
         """Why a peer is not storing the log; empty if it is, or if it is merely down."""
         if not self.is_connected(node):
-            if reason := self._links.other_restores.get(node.id):
-                return f"{reason}; restore all nodes from one file, with one --incarnation"
+            if reason := self._links.mismatches.get(node.id):
+                return reason
             loss = self._guard.refused.get(node.id)
             return lost_data(node.id, loss) if loss else ""
         if not self.is_leader():

@@ -160,10 +160,14 @@ class UnsupportedCore(StartRefused):
     """Another PySyncObj version than the one whose private parts were read."""
 
 
+def rejoin_command(node_id: str) -> str:
+    return f"tocsin node --node {node_id} --rejoin -c CLUSTER_FILE"
+
+
 def recovery_advice(node_id: str) -> str:
     """What an operator should do about a node whose data is damaged."""
     return (
-        f"to recover, move the data folder away and run: tocsin node --node {node_id} --rejoin"
+        f"to recover, move the data folder away and run: {rejoin_command(node_id)}"
         " (a single-node cluster needs a backup and tocsin restore)"
     )
 

@@ -35,7 +35,13 @@ from tocsin_node.raft import _frames
 from tocsin_node.raft._dialer import Dialer, Unreachable
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge, Message
 from tocsin_node.raft._poller import READ, WRITE, LoopPoller
-from tocsin_node.raft.errors import AddressInUse, AddressRefused, NodeRemoved, recovery_advice
+from tocsin_node.raft.errors import (
+    AddressInUse,
+    AddressRefused,
+    NodeRemoved,
+    recovery_advice,
+    rejoin_command,
+)
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.storage.datadir import Incarnation
 from tocsin_node.runtime.listening import listen
@@ -112,6 +118,25 @@ _OTHER_ORIGIN = {
     "OTHER_INCARNATION", "OTHER_BACKUP", "OTHER_START", "OTHER_MEMBERS", "UNKNOWN_NODE",
 }  # fmt: skip
 _OTHER_RESTORE = {"OTHER_INCARNATION", "OTHER_BACKUP"}
+# Refusals that last until an operator acts, and the remedy for each.
+_RESTORE_AGAIN = "restore all nodes from one file, with one --incarnation"
+_COPY_CERTIFICATES = "copy valid certificates to it; tocsin certs renew reissues them"
+_SAME_FILE = "give every node the same cluster file"
+_REMEDIES = {
+    "OTHER_INCARNATION": _RESTORE_AGAIN,
+    "OTHER_BACKUP": _RESTORE_AGAIN,
+    "OTHER_START": "restore all nodes with one --at, or give them one raft.first_index",
+    "OTHER_MEMBERS": _SAME_FILE,
+    "WRONG_CLUSTER": _SAME_FILE,
+    "WRONG_NODE": _SAME_FILE,
+    "PLAINTEXT": _SAME_FILE,
+    "UNEXPECTED_TLS": _SAME_FILE,
+    "WRONG_PROTOCOL": "run compatible releases on all nodes",
+    "CERTIFICATE_EXPIRED": _COPY_CERTIFICATES,
+    "CERTIFICATE_NOT_YET_VALID": "run a time service on both hosts",
+    "CERTIFICATE_FOREIGN": _COPY_CERTIFICATES,
+    "CERTIFICATE_WRONG_NODE": _COPY_CERTIFICATES,
+}
 
 
 @dataclass(frozen=True)
@@ -176,7 +201,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         refusals: how often which fault was met.
         schemas: what each peer that was linked since the start said it understands, by node id.
         rejoining: peers that said on their newest link that they have no vote.
-        other_restores: why a peer is not from this node's restore, by id, until it is linked.
+        mismatches: why a member and this node refuse each other, by id, until it is linked.
 
     Args:
         tls: contexts for the listening and the calling side; None for plaintext.
@@ -201,7 +226,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._schema = schema
         self.schemas: dict[str, int] = {}
         self.rejoining: set[str] = set()
-        self.other_restores: dict[str, str] = {}
+        self.mismatches: dict[str, str] = {}
         self._members = members
         self._memory = memory
         self._poller = poller
@@ -412,7 +437,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._links[peer.id] = link
         self.on_link(peer, incarnation)
         self._onNodeConnected(peer)
-        self.other_restores.pop(peer.id, None)
+        self.mismatches.pop(peer.id, None)
         if hello.get("new", False):
             link.send(_KEEP_ALIVE)
 
@@ -443,15 +468,19 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def _note_origin(self, peer_id: str, reason: str, established: bool, detail: str) -> None:
         """Handles a mismatch that either end has found."""
-        if reason in _OTHER_RESTORE:
-            self.other_restores[peer_id] = Refusal[reason].value
+        if reason in _OTHER_ORIGIN:
+            self._note_mismatch(peer_id, reason)
         if reason in _OTHER_ORIGIN and established:
             self.on_refused(
                 peer_id,
                 f"an existing cluster that this node does not match ({reason}: {detail}); check"
                 " the cluster file, then restore the same backup or start on an empty folder with:"
-                f" tocsin node --node {self._identity.name.node_id} --rejoin",
+                f" {rejoin_command(self._identity.name.node_id)}",
             )
+
+    def _note_mismatch(self, peer_id: str, reason: str) -> None:
+        if reason in _REMEDIES and peer_id in self._members:
+            self.mismatches[peer_id] = f"{Refusal[reason].value}; {_REMEDIES[reason]}"
 
     def _name_of(self, node_id: str) -> NodeName:
         return NodeName(self._identity.name.cluster_id, node_id)
@@ -550,8 +579,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.OTHER_FOLDER, (
                 f"{node_id!r} previously had folder {known.folder[:8]}, but now has"
                 f" {found.folder[:8]} (start {found.starts}); put its folder back, or if"
-                f" that is lost, start it on an empty one with: tocsin node --node {node_id}"
-                " --rejoin"
+                f" that is lost, start it on an empty one with: {rejoin_command(node_id)}"
             )
         if known.starts >= found.starts:
             return Refusal.OTHER_FOLDER, (
@@ -568,6 +596,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return
         self.refusals[reason] += 1
         self._log_refusal(link, reason, detail)
+        if link.expected is not None:  # A caller's claim to be a member proves nothing.
+            self._note_mismatch(link.expected.id, reason.name)
         if tell:
             message: Message = {"type": "refused", "reason": reason.name, "detail": detail[:1000]}
             if reason.name in _OTHER_ORIGIN:

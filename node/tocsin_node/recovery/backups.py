@@ -52,7 +52,7 @@ def check(file: Path) -> Contents:
         raise BackupError(f"{file} is not a regular file")
     store = SnapshotStore.of_file(file)
     found = store.inspect(file)
-    state = _load(store, found)
+    state = load_state(store, found)
     with file.open("rb") as source:
         sha256 = hashlib.file_digest(source, "sha256").hexdigest()
     return Contents(
@@ -109,7 +109,7 @@ def extract(folder: Path, file: Path) -> list[str]:
     return warnings
 
 
-def _load(store: SnapshotStore, snapshot: Snapshot) -> State:
+def load_state(store: SnapshotStore, snapshot: Snapshot) -> State:
     try:
         return store.decode(snapshot, restore_chunks)
     except msgspec.DecodeError as error:
@@ -122,7 +122,7 @@ def _newest_snapshot(
     for path in sorted(folder.glob("*.snap"), reverse=True):
         try:
             found = store.inspect(path)
-            return _load(store, found), found.base
+            return load_state(store, found), found.base
         except (SnapshotDamaged, OSError) as error:
             warnings.append(f"{error}; using the log before it")
     return State(), None

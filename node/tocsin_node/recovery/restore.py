@@ -7,7 +7,7 @@ and asks no cluster; raft/storage/backup.py does the work on each folder.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -15,12 +15,17 @@ from pathlib import Path
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
+from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.rules.limits import GATES_MAX
 from tocsin_node.core.snapshot import held_runs
+from tocsin_node.core.store.state import State
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 from tocsin_node.recovery import backups
 
 IN_FLIGHT_SHOWN = 1_000
+# A repeated restore keeps folders this old. Older ones may start below tokens issued since.
+REPEAT_WITHIN_S = 3_600
 
 
 @dataclass(frozen=True)
@@ -33,6 +38,7 @@ class Plan:
         incarnation: what the cluster is from then on.
         in_flight: runs that were held by a worker in the backup, at most `IN_FLIGHT_SHOWN`; they
             may have gone on since, or be done.
+        existing: nodes whose folders an earlier run of this restore has made.
     """
 
     backup: Path
@@ -41,14 +47,24 @@ class Plan:
     incarnation: str
     in_flight: Sequence[str]
     schema: int
+    existing: Collection[str]
 
 
 def plan(
-    config: Config, file: Path, *, floor: int = 0, at: int | None = None, incarnation: str = ""
+    config: Config,
+    file: Path,
+    *,
+    node_ids: Sequence[str] = (),
+    floor: int = 0,
+    at: int | None = None,
+    incarnation: str = "",
+    paused: bool = False,
 ) -> Plan:
     """Checks the backup from end to end, and decides what is not given.
 
     Args:
+        node_ids: the nodes to restore. If one was just restored in the same way, its values stay.
+        paused: the cluster starts with dispatch paused.
         floor: the log starts above this index at least.
         at, incarnation: what was decided where the first folder was made.
 
@@ -65,23 +81,51 @@ def plan(
         )
     found = backup.inspect(file, cluster_id=config.cluster_id)
     backup.check_incarnation(found, incarnation)
+    earlier = {
+        node_id: made
+        for node_id in node_ids
+        if (made := backup.unstarted_restore(found, config.node_data_dir(node_id), node_id))
+    }
     if at is None:
-        at = backup.restored_index(found, floor=floor, unix_s=HostClock().wall_ms() // 1_000)
+        now_s = HostClock().wall_ms() // 1_000
+        lowest = backup.restored_index(found, floor=floor, unix_s=now_s - REPEAT_WITHIN_S)
+        fresh = backup.restored_index(found, floor=floor, unix_s=now_s)
+        repeats = (
+            (index, name)
+            for index, name in earlier.values()
+            if index >= lowest and backup.starts_paused(name) == paused
+        )
+        at, incarnation = next(repeats, (fresh, incarnation))
     elif at < max(found.at, floor):
         raise ValueError(
             f"the log cannot start at {at}: it must be at least {max(found.at, floor)}"
         )
-    schema = backups.check(file).schema
+    incarnation = incarnation or backup.new_incarnation(found)
+    if paused and not backup.starts_paused(incarnation):
+        incarnation += backup.PAUSED_SUFFIX
     store = SnapshotStore.of_file(file)
+    schema = _check_state(backups.load_state(store, found), paused=paused)
     held = (run.name for run in held_runs(store.read(found)))
     return Plan(
         backup=file,
         backup_index=found.at,
         at=at,
-        incarnation=incarnation or backup.new_incarnation(found),
+        incarnation=incarnation,
         in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)),
         schema=schema,
+        existing={node_id for node_id, made in earlier.items() if made == (at, incarnation)},
     )
+
+
+def _check_state(state: State, *, paused: bool) -> int:
+    """Returns the state's schema. Raises ValueError if its queues cannot all be paused."""
+    if paused:
+        gates = {*state.gates, *((ScopeKind.QUEUE, name) for name in state.used_queues())}
+        if len(gates) > GATES_MAX:
+            raise ValueError(
+                f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"
+            )
+    return state.schema
 
 
 def make(config: Config, node_id: str, decided: Plan) -> Path:
@@ -92,6 +136,8 @@ def make(config: Config, node_id: str, decided: Plan) -> Path:
         OSError: it cannot be read, or the folder not be written.
     """
     folder = config.node_data_dir(node_id)
+    if node_id in decided.existing:
+        return folder
     folder.parent.mkdir(parents=True, exist_ok=True)
     backup.restore(
         decided.backup,

@@ -62,16 +62,11 @@ def listed(
     return failed or [Finding(check, subject, otherwise)]
 
 
-def node(report: NodeDiagnostics, *, stuck: bool = False) -> Iterator[Finding]:
-    """Checks one node. A `stuck` node's view of its peers is ignored: it blames healthy ones."""
+def node(report: NodeDiagnostics, health: Health | None = None) -> Iterator[Finding]:
+    """Checks one node. A stuck node's alarms about peers are ignored: it blames healthy ones."""
     name, alarms = report.node_id, sorted(report.alarm_kinds.items())
-    yield from listed(
-        "links",
-        name,
-        (f"no link to {peer} at {why}" for peer, why in sorted(report.link_faults.items())),
-        otherwise="connected to every member",
-        fix=f"start the peer, check its name on {name}'s host, and open the Raft port both ways",
-    )
+    stuck = health is not None and health.is_stuck(name)
+    yield from _links(report, health.refusals(name) if health else {})
     yield from listed(
         "certificates",
         name,
@@ -85,6 +80,21 @@ def node(report: NodeDiagnostics, *, stuck: bool = False) -> Iterator[Finding]:
             yield Finding("alarms", name, text, Level.FAILED, fix)
     if report.disk is not None:
         yield from disk(name, report.disk)
+
+
+def _links(report: NodeDiagnostics, refusals: Mapping[str, str]) -> Iterator[Finding]:
+    name = report.node_id
+    if not report.link_faults:
+        yield Finding("links", name, "connected to every member")
+    for peer, why in sorted(report.link_faults.items()):
+        if peer in refusals:
+            message, _, fix = refusals[peer].partition("; ")
+        else:
+            message = f"no link to {peer} at {why}"
+            fix = (
+                f"start the peer, check its name on {name}'s host, and open the Raft port both ways"
+            )
+        yield Finding("links", name, message, Level.FAILED, fix)
 
 
 def disk(name: str, probe: DiskProbe) -> Iterator[Finding]:

@@ -44,7 +44,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
             if report is not None:
                 reports.append(report)
                 visited[report.node_id] = node
-                yield from _checks.node(report, stuck=bool(health and health.is_stuck(node.id)))
+                yield from _checks.node(report, health)
     if health is None:
         fix = "fix the failures above, and check that the addresses are those of this cluster"
         yield Finding("quorum", "cluster", "no node reported its status", Level.SKIPPED, fix)

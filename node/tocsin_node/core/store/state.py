@@ -308,6 +308,14 @@ class State:
         """Names of all runs that have not ended."""
         return [*self.waiting, *self.leases]
 
+    def used_queues(self) -> Iterator[str]:
+        """The queue of each job and unfinished run, with repeats. Safe to read in slices."""
+        for job in list(self.jobs.values()):
+            yield job.template.queue
+        for name in self.unfinished():
+            if (run := self.runs.get(name)) is not None:
+                yield self.queue_of(run)
+
     def is_idle(self, job: Job) -> bool:
         """Whether each run of a job has ended."""
         own = self.run_indexes.get(job.name)

@@ -16,8 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from tocsin._platform.files import sync_folder
-from tocsin_node.raft.errors import WrongDataDir
-from tocsin_node.raft.storage.datadir import DataDir
+from tocsin_node.raft.errors import RaftError, WrongDataDir
+from tocsin_node.raft.storage.datadir import DataDir, reading
 from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base
@@ -25,6 +25,9 @@ from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
 # Entries per second that a cluster is taken to have made at most, on average since 1970.
 ENTRIES_PER_SECOND = 2**20
+# Ends the incarnation of a restore that starts with dispatch paused. As part of the name, the
+# choice reaches every node, and nodes that disagree about it refuse each other.
+PAUSED_SUFFIX = "-paused"
 
 
 def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
@@ -59,10 +62,27 @@ def new_incarnation(backup: Snapshot) -> str:
     return _with_checksum(secrets.token_hex(6) + fingerprint(backup))
 
 
+def starts_paused(incarnation: str) -> bool:
+    return incarnation.endswith(PAUSED_SUFFIX)
+
+
+def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[int, str] | None:
+    """The first index and incarnation of a folder that was made from this backup and never used."""
+    try:
+        with reading(data_dir) as identity:
+            found = identity.get("node_id"), identity.get("backup"), identity.get("starts")
+    except (RaftError, OSError):
+        return None
+    if found != (node_id, fingerprint(backup), 1) or not identity.get("first_index"):
+        return None
+    return identity["first_index"], identity["cluster_incarnation"]
+
+
 def check_incarnation(backup: Snapshot, incarnation: str) -> None:
     """Raises ValueError if `new_incarnation` made the name for another backup."""
     expected = incarnation[12:24]
-    if incarnation == _with_checksum(incarnation[:24]) and expected != fingerprint(backup):
+    name = incarnation.removesuffix(PAUSED_SUFFIX)
+    if name == _with_checksum(name[:24]) and expected != fingerprint(backup):
         raise ValueError(
             f"{backup.path} is not the backup that incarnation {incarnation} was created from;"
             " copy that file from the host that was restored first"

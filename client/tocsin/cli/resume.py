@@ -1,0 +1,133 @@
+"""`tocsin cluster resume`: reviews what a paused restore will run, and starts dispatching."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _output, _plan
+from tocsin.cli._health import RESTORE_PAUSE_NOTE
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.types import Queue, QueueKind, Run
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+RUNS_READ_MAX = 10_000
+JOBS_SHOWN = 50
+
+
+@dataclass
+class Waiting:
+    """The waiting runs of one job on one queue."""
+
+    job: str
+    queue: str
+    first_due_time: datetime | None = None
+    count: int = 0
+    interrupted: int = 0  # leased in the backup
+
+    def __str__(self) -> str:
+        line = (
+            f"run {self.job}: {self.count} waiting, first due {shown_instant(self.first_due_time)}"
+        )
+        return line + (f", {self.interrupted} leased in the backup" if self.interrupted else "")
+
+
+@click.command(short_help="Review and end the pause of a restore.")
+@click.option("--dry-run", is_flag=True, help="Show what would run without resuming.")
+@_plan.yes_option
+@global_options
+@pass_settings
+def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
+    """Show the runs that wait after tocsin restore --paused, then resume their queues.
+
+    The command prints its plan and asks; without a terminal it needs --yes. Queues that were paused
+    for another reason stay paused. Repeating the command is safe.
+
+    \b
+    Examples:
+      tocsin cluster resume --dry-run
+      tocsin cluster resume
+    """
+    with settings.client() as client:
+        paused = client.list_queues(QueueKind.QUEUE, "paused=true")
+        queues = [each for each in paused if each.pause_note == RESTORE_PAUSE_NOTE]
+        waiting, complete = _waiting(client, queues) if queues else ([], True)
+        steps = list(_steps(queues, waiting, complete=complete))
+        warnings = list(_warnings(queues))
+        if dry_run:
+            for text in warnings:
+                _output.note(f"warning: {text}")
+        else:
+            _plan.review(steps, yes=yes, warnings=warnings, required=True)
+            for queue in queues:
+                client.resume_queue(queue.name)
+    lines = steps if dry_run else [f"resumed queue {each.name}" for each in queues]
+    text = "\n".join(map(_output.safe, lines)) or "no queue is paused by a restore"
+    _output.show_object(
+        settings,
+        lambda: {
+            "queues": [each.name for each in queues],
+            "jobs": list(map(_json, waiting)),
+            "complete": complete,
+        },
+        name=" ".join(each.name for each in queues),
+        text=lambda: click.echo(text),
+    )
+    if dry_run:
+        _output.note("dry run: nothing was changed")
+
+
+def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bool]:
+    """The jobs with waiting runs, and whether every run was read."""
+    names = {each.name for each in queues}
+    restored = client.cluster_status().restored
+    in_flight = set(restored.in_flight_runs if restored else ())
+    runs: Iterator[Run] = chain.from_iterable(
+        client.list_runs("", f"state={state}") for state in ("RETRY_WAIT", "PENDING")
+    )
+    found: dict[tuple[str, str], Waiting] = {}
+    seen: set[str] = set()  # A run can become pending between the two lists.
+    for run in islice(runs, RUNS_READ_MAX):
+        if run.queue in names and run.name not in seen:
+            seen.add(run.name)
+            job = run.name.rpartition("/")[0]
+            own = found.setdefault((job, run.queue), Waiting(job, run.queue))
+            own.count += 1
+            own.interrupted += run.name in in_flight
+            own.first_due_time = min(filter(None, (own.first_due_time, run.due_time)), default=None)
+    ordered = sorted(found.values(), key=lambda each: (-each.interrupted, each.job))
+    return ordered, next(runs, None) is None
+
+
+def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool) -> Iterator[str]:
+    for queue in queues:
+        yield f"resume queue {queue.name}: {queue.waiting_run_count} waiting"
+    yield from map(str, waiting[:JOBS_SHOWN])
+    if len(waiting) > JOBS_SHOWN or not complete:
+        yield "and more: tocsin run list --state pending --limit 0"
+
+
+def _warnings(queues: Sequence[Queue]) -> Iterator[str]:
+    if any(each.waiting_run_count for each in queues):
+        yield "these runs may already have run after the backup; tocsin run cancel drops them"
+    if idle := [each.name for each in queues if each.waiting_run_count and not each.worker_count]:
+        yield f"no worker takes runs from {', '.join(idle)}; see tocsin token list --suspended"
+
+
+def _json(waiting: Waiting) -> dict[str, Any]:
+    due = waiting.first_due_time
+    return {
+        "job": waiting.job,
+        "queue": waiting.queue,
+        "waitingRunCount": waiting.count,
+        "interruptedRunCount": waiting.interrupted,
+        "firstDueTime": due and due.isoformat().replace("+00:00", "Z"),
+    }

@@ -1,0 +1,34 @@
+"""Pauses every queue in use before a restored cluster dispatches anything."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import islice
+
+from tocsin_node.core.command import PauseGate, RequestKey
+from tocsin_node.core.model import ScopeKind
+from tocsin_node.replica import Replica
+
+# `tocsin cluster resume` recognizes these queues by this exact text, and leaves other pauses alone.
+PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
+SCANNED_AT_ONCE = 2_000
+PAUSED_AT_ONCE = 200
+
+
+async def pause_queues(replica: Replica) -> None:
+    """Runs before the new incarnation begins, so the next leader completes an interrupted pause.
+
+    The commands are ordinary pauses, which also work on a backup from an older release.
+    """
+    state, used = replica.state, set[str]()
+    queues = state.used_queues()
+    while part := list(islice(queues, SCANNED_AT_ONCE)):
+        used.update(part)
+        await asyncio.sleep(0)
+    commands = (
+        PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, PAUSE_NOTE)
+        for name in sorted(used)
+        if (gate := state.gates.get((ScopeKind.QUEUE, name))) is None or not gate.paused
+    )
+    while batch := list(islice(commands, PAUSED_AT_ONCE)):
+        await replica.execute_many(batch, reserved=True)
