@@ -88,7 +88,7 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
 
     await page.goto(url)
     await expect(main.locator("li", has_text="ConnectionError")).to_contain_text("2 jobs")
-    await expect(main.locator("li", has_text="No workers")).to_contain_text("gpu")
+    await expect(main.locator("li", has_text="No worker offers")).to_contain_text("gpu")
     await expect(main.locator("li", has_text="Overdue")).to_contain_text("data/churn-model")
     await inspect("overview")
     for name, text in {"Queues": "batch-1", "Runs": PAYMENTS, "Forecast": "00:00"}.items():

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
+from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
@@ -34,7 +35,12 @@ async def search(view: View) -> Response:
         page_token=view.query("page"),
     )
     try:
-        return view.render("jobs", found=await view.scan(request), problem="")
+        found = await view.scan(request)
+        if any(match.job.active_run_count for match in found.matches):
+            groups = await list_stalls(view, request.parent)
+            if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
+                found = await view.get(request)  # Only the leader knows the workers.
+        return view.render("jobs", found=found, problem="")
     except InvalidArgument as error:
         return view.render("jobs", found=overview_pb2.SearchJobsResponse(), problem=str(error))
 

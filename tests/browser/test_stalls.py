@@ -1,0 +1,66 @@
+"""Blocked jobs on the pages, and moving a stranded run."""
+
+from datetime import UTC, datetime, timedelta
+
+from playwright.async_api import expect
+
+from tests.support.api import free_address
+from tocsin import Cron, Job, Permanent, Worker
+from tocsin.testing import Cluster
+from tocsin_node.runtime.alarms import Alarms
+from tocsin_node.web import backend
+from tocsin_node.web.serving import serving
+from tocsin_node.web.settings import Settings
+
+
+async def test_blocked_jobs_are_shown_and_a_stranded_run_is_moved(
+    page, inspect, click, monkeypatch
+):
+    monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one
+    worker, main = Worker(worker_id="batch-1"), page.locator("main")
+    worker.handler("send_v2")(lambda ctx: None)
+
+    @worker.handler
+    def extract(ctx):
+        raise Permanent("warehouse-db:5432 refused the connection")
+
+    hourly = [Cron("0 * * * *")]
+    async with Cluster.embedded(now=datetime.now(UTC) - timedelta(hours=3)) as cluster:
+        client = cluster.client
+        await cluster.serve(worker)
+        for job in (
+            Job(name="data/extract", handler="extract", schedules=hourly),
+            Job(name="data/load", handler="send_v2", after=["data/extract"]),
+            Job(name="mail/digest", handler="send", schedules=hourly),
+            Job(name="mail/bounces", handler="collect_bounces", schedules=hourly),
+            Job(name="reports/sales", handler="render", queue="reports", schedules=hourly),
+        ):
+            await client.apply_job(job)
+        await client.pause_queue("reports", note="disk replacement")
+        await cluster.advance("3h")
+        monkeypatch.setattr(backend, "open_channel", lambda to, ca: cluster._embedded.wire.dial(to))
+        address = free_address()
+        async with serving(Settings(endpoints=client.nodes, listen=address)):
+            await page.goto(f"http://{address}/jobs/mail/digest/edit")
+            await page.locator("[name=handler]").fill("send_v2")
+            await click("Review changes")
+            await expect(page.locator("#review")).to_contain_text("1 waiting run would be stranded")
+            await inspect("stranding-review")
+            await click("Save")
+            await expect(main).to_contain_text("Blocked: stranded by an edit")
+            await inspect("stranded-job")
+            for path, text in {
+                "": "Upstream job data/extract failed",
+                "queues": "no worker offers handler 'collect_bounces'",
+                "jobs": "queue reports is paused",
+                "jobs/data/load": "Blocked: upstream job data/extract failed at",
+            }.items():
+                await page.goto(f"http://{address}/{path}")
+                await expect(main).to_contain_text(text)
+                if not path.startswith("jobs"):
+                    await inspect(f"blocked-{path or 'overview'}")
+            await page.goto(f"http://{address}/jobs/mail/digest")
+            await click("Move runs to this definition")
+            await expect(main).not_to_contain_text("Blocked")
+            assert {run.handler for run in await cluster.runs("mail/digest")} == {"send_v2"}
+            await page.goto("about:blank")
