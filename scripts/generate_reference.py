@@ -217,6 +217,8 @@ def job_file_value(field: job_fields.Field) -> str:
     kind = field.kind
     if isinstance(kind, values.Pairs):
         return f"mapping of {kind.metavar.lower().replace('=', ' to ')}"
+    if isinstance(kind, values.Flag):
+        return "`true`, `false`"
     if isinstance(kind, values.Number):
         value = f"{kind.minimum} to {kind.maximum:,}"
     elif isinstance(kind, values.Choice):

@@ -175,6 +175,8 @@ class EventKind(enum.StrEnum):
         RECOVERED: A run succeeded for the first time since the job's last dead letter.
         ALERT_RAISED: No run has succeeded within `must_succeed_within`.
         ALERT_CLEARED: A run succeeded and cleared that alert.
+        OVERDUE: A run has not finished within `finish_within`, or was skipped.
+        AUTO_PAUSED: The job was paused because of `pause_after_failures`.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -183,6 +185,8 @@ class EventKind(enum.StrEnum):
     RECOVERED = "RECOVERED"
     ALERT_RAISED = "ALERT_RAISED"
     ALERT_CLEARED = "ALERT_CLEARED"
+    OVERDUE = "OVERDUE"
+    AUTO_PAUSED = "AUTO_PAUSED"
 
 
 class AttemptOutcome(enum.StrEnum):
@@ -412,6 +416,15 @@ class Job:
         keep_runs: The number of finished runs to keep, up to 10,000. 0 for the cluster's default.
         uncounted_drains: How many attempts of a run, up to 100, a worker's drain may stop without
             counting toward `max_attempts`.
+        finish_within: Raises an event for a run that has not finished this long after its nominal
+            time, even if it is queued or was skipped.
+        pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
+            1,000. 0 for never.
+        start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        held: Output only. Its pause also keeps waiting runs from starting.
+        resume_time: Output only. When its pause ends by itself.
+        held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
+            pause, that a resume would start. `get_job` sets them.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that
             finished last.
         payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
@@ -480,6 +493,13 @@ class Job:
     last_run_time: datetime | None = None
     payload_hidden: bool = False
     uncounted_drains: int = 0
+    finish_within: timedelta | None = None
+    pause_after_failures: int = 0
+    start_paused: bool = False
+    held: bool = False
+    resume_time: datetime | None = None
+    held_run_count: int = 0
+    catchup_count: int = 0
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -850,7 +870,7 @@ class Queue:
         rate_limit: How fast runs are dispatched. None means no limit.
         etag: The log index of its last change, or 0 if nothing is stored. If not 0, `set_queue`
             fails when the queue has changed.
-        paused, pause_note: Output only. Set by `pause_queue`.
+        paused, pause_note, resume_time: Output only. Set by `pause_queue`.
         held_run_count: Output only. The number of leased runs.
         waiting_run_count: Output only. The number of runs that are waiting, for any reason.
         worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
@@ -866,6 +886,7 @@ class Queue:
     held_run_count: int = 0
     waiting_run_count: int = 0
     worker_count: int = 0
+    resume_time: datetime | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", QueueKind(self.kind))

@@ -21,6 +21,7 @@ from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
+from tocsin_node.leader.timers import TimerLoop
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.leader.zones import ZoneKeeper
@@ -88,6 +89,7 @@ class RaftGroup:
                 Deadlines(self.replica),
                 ticker,
                 Watchdog(self.replica),
+                TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 JobCleaner(self.replica),
                 Backfills(self.replica),

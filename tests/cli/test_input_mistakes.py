@@ -43,7 +43,7 @@ def folder(tmp_path, monkeypatch):
         ("depends_on", "did you mean after?"),
         ("dependsOn", "did you mean after?"),
         ("schedule", "did you mean cron"),
-        ("paused", "tocsin job pause"),
+        ("disabled", "tocsin job pause"),
         ("comand", "did you mean command?"),
         ("owner", "did you mean labels?"),
     ],

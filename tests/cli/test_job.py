@@ -221,6 +221,7 @@ def test_pause_resume_delete(tocsin: Tocsin, client: FakeClient) -> None:
     paused = tocsin("job", "pause", "x", "--note", "ann: upgrade")
     assert paused.stdout == "paused default/x: paused (ann: upgrade)\n"
     assert client.asked("pause_job") == [(("x", "ann: upgrade"), {})]
+    client.jobs["default/x"] = make_job("default/x", paused=True)
     assert tocsin("job", "resume", "x").stdout.startswith("resumed default/x: every 5s, next 2026")
     client.jobs = {"default/x": make_job("default/x"), "default/y": make_job("default/y")}
     assert tocsin("job", "delete", "x", "y", "--cancel-running").exit_code == 0

@@ -42,7 +42,8 @@ def sample(kind):
 @pytest.mark.parametrize("field", ATTRIBUTE_FIELDS, ids=lambda field: field.key)
 def test_an_option_shows_in_diff_and_survives_export(field):
     base = ["--handler", "h", "--exclude", "c", "--concurrency-key", "k"]
-    job = from_options(*base, field.flag, sample(field.kind))
+    value = [] if isinstance(field.kind, values.Flag) else [sample(field.kind)]
+    job = from_options(*base, field.flag, *value)
     before, after = words_of(from_options(*base)), words_of(job)
     assert [key for key in after if after[key] != before[key]] == [field.key]
     assert reimported(job) == job

@@ -13,6 +13,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
+    DEFAULT_EVENTS,
     After,
     AttemptOutcome,
     Condition,
@@ -70,7 +71,7 @@ class Twins:
         if self.chance.random() < 0.5:
             self.many = restore(snapshot(self.many))
         if self.chance.random() < 0.5:
-            spec = JobSpec("tell", notify=Notify(tuple(EventKind)))
+            spec = JobSpec("tell", notify=Notify((EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)))
             plan = c.Plan(self.now_ms, None, None)
             self.apply([c.CreateJob(c.RequestKey("told", b""), "default/told", spec, (), plan)])
 

@@ -28,6 +28,8 @@ def describe(value):
             return value.name, value.state, value.last_token, value.ready_time_ms, value.result
         case Job():
             return value.name, value.version, value.mark_time_ms, value.due_time_ms
+        case msgspec.Struct(until_ms=0):  # queue limits, whose last field no release has
+            return msgspec.structs.astuple(value)[:-1]
         case msgspec.Struct():
             return msgspec.structs.astuple(value)
     return value

@@ -1,5 +1,7 @@
 """A trigger for later fails, and never runs at once, until every node supports it."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 
 from tests.release.test_mixed_cluster import make_leader
@@ -21,4 +23,20 @@ async def test_a_trigger_for_later_waits_for_the_upgrade(mixed, release):
                     with pytest.raises(FailedPrecondition) as caught:
                         await direct.trigger("a", delay="1h")
                 assert caught.value.reason == "SCHEMA_TOO_OLD"
+            await check_that_new_pauses_are_rejected(client)
         assert [run async for run in client.list_runs()] == []
+
+
+async def check_that_new_pauses_are_rejected(client):
+    paused = Job(name="b", handler="h", start_paused=True)
+    for call in (
+        lambda: client.pause_job("a", hold=True),
+        lambda: client.resume_job("a", skip=True),
+        lambda: client.pause_queue("default", until=datetime.now(UTC) + timedelta(hours=1)),
+        lambda: client.create_job(paused),
+        lambda: client.apply_jobs([paused]),
+    ):
+        with pytest.raises(FailedPrecondition, match="too old"):
+            await call()
+    assert [(job.name, job.paused) async for job in client.list_jobs()] == [("default/a", False)]
+    assert not (await client.get_queue("default")).paused

@@ -5,10 +5,10 @@ An action gets the simulation and a job name. Several begin at the same instant,
 
 import asyncio
 import contextlib
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from tests.scheduler_sim.workers import HANDLERS, QUEUES
-from tocsin.errors import Unavailable
+from tocsin.errors import InvalidArgument, Unavailable
 from tocsin.schedule import Cron
 from tocsin.types import After, Job, OverlapPolicy, Queue, RateLimit, RetryPolicy
 from tocsin_node.core.model import RunState
@@ -34,6 +34,9 @@ def definition(sim, name):
         start_deadline=choice((None, None, None, timedelta(seconds=2))),
         after=choice(((), (After(JOBS[0], "ANY"),))) if name == JOBS[-1] else (),
         uncounted_drains=choice((0, 0, 1)),
+        finish_within=choice((None, None, timedelta(seconds=1))),
+        pause_after_failures=choice((0, 0, 0, 2)),
+        start_paused=sim.rng.random() < 0.1,
         retry_policy=RetryPolicy(
             max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
         ),
@@ -93,6 +96,31 @@ async def pause_job(sim, job):
     await sim.client.resume_job(job)
 
 
+async def resume_job(sim, job):
+    await sim.client.resume_job(job)
+
+
+async def hold_job(sim, job):
+    """Triggers during the hold, which then ends by a resume or by itself."""
+    until = _soon(sim) if sim.rng.random() < 0.3 else None
+    with contextlib.suppress(InvalidArgument):  # `until` passed on the way
+        await sim.client.pause_job(job, hold=True, until=until)
+    await asyncio.sleep(sim.duration())
+    await trigger(sim, job)
+    if until is None:
+        await asyncio.sleep(sim.duration())
+        await sim.client.resume_job(job, skip=sim.rng.random() < 0.3)
+
+
+async def pause_queue_until(sim, job):
+    with contextlib.suppress(InvalidArgument):  # `until` passed on the way
+        await sim.client.pause_queue(sim.rng.choice(QUEUES), until=_soon(sim))
+
+
+def _soon(sim):
+    return datetime.fromtimestamp(sim.history.state.time_ms / 1000 + sim.rng.uniform(1, 5), UTC)
+
+
 async def pause_queue(sim, job):
     queue = sim.rng.choice(QUEUES)
     await sim.client.pause_queue(queue)
@@ -130,5 +158,6 @@ async def drain_worker(sim, job):
 ACTIONS = (
     *(edit, trigger, trigger_many) * 2,
     *(trigger_later, retry, retry_all, move_runs, cancel, cancel_all),
+    *(hold_job, pause_queue_until),
     *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
 )

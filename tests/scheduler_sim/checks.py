@@ -3,7 +3,7 @@
 from collections import Counter
 from operator import attrgetter
 
-from tocsin_node.core.model import AttemptOutcome, RunState, idempotency_key
+from tocsin_node.core.model import AttemptOutcome, Cause, Overlap, RunState, idempotency_key
 
 # Seconds between the passes of the leader's self-check. At its real pace it could not raise an
 # alarm within one history. Its three passes must still outlast a stall, or an unconfirmed lease.
@@ -136,6 +136,34 @@ class LaterRunsWait(Check):
             assert own.queued(state.time_ms) == len(runs) - later, f"{own.name} is miscounted"
 
 
+class HeldRunsWait(Check):
+    """During a hold only runs triggered since then start, and passing never causes an overlap."""
+
+    def run_changed(self, run):
+        state = self.history.state
+        if run.lease is None or run.lease.token != state.index:
+            return
+        pause = state.pauses.get(run.job)
+        if pause and 0 < pause.hold_index < state.index:
+            is_exempt = run.cause is Cause.TRIGGER and run.create_index >= pause.hold_index
+            assert is_exempt, f"{run.name} was granted during a hold"
+        active = [state.runs[name] for name in state.active.get(run.job, ())]
+        may_overlap = all(each.template.overlap is Overlap.ALLOW for each in active)
+        assert may_overlap or len(active) == 1, f"{run.name} overlaps another run"
+
+
+class TimersEnd(Check):
+    """Every pause with an end ends, and every finish deadline is raised or met."""
+
+    def healed(self):
+        self._time_ms = self.history.state.time_ms
+
+    def awaited(self):
+        state = self.history.state
+        records = *state.pauses.values(), *state.gates.values(), *state.deadlines.values()
+        return [f"{each} has not ended" for each in records if 0 < each.until_ms <= self._time_ms]
+
+
 class NoAlarm(Check):
     """Nothing here needs an operator, except that nodes are down."""
 
@@ -219,6 +247,8 @@ CHECKS = (
     LeaseCoversAttempt,
     TokensRise,
     LaterRunsWait,
+    HeldRunsWait,
+    TimersEnd,
     NoAlarm,
     EveryRunEnds,
     EveryJobFiresAgain,

@@ -179,8 +179,16 @@ class Simulation:
         while awaited := self._awaited():
             if self.world.now > deadline:
                 self.fail(f"{RECOVER_WITHIN:g} s after the last fault, {'; '.join(awaited)}")
+            self._end_holds()
             self.run_for(0.1)
         self.run_for(0)
+
+    def _end_holds(self):
+        """Resumes the jobs that a brake holds or that were created paused, as an operator would."""
+        if self._actions_done():
+            for pause in list(self.history.state.pauses.values()):
+                if not pause.until_ms:
+                    self.act(actions.resume_job, pause.job)
 
     def close(self):
         """Unwinds all tasks, so that none is left to the garbage collector."""

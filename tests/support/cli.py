@@ -240,11 +240,11 @@ class FakeClient:
         self._note("delete_job", name, cancel_active_runs=cancel_active_runs)
         self.jobs.pop(self._full(name))
 
-    def pause_job(self, name: str, note: str = "") -> Job:
+    def pause_job(self, name: str, note: str = "", **options: Any) -> Job:
         self._note("pause_job", name, note)
         return make_job(self._full(name), paused=True, pause_note=note, next_fire_time=None)
 
-    def resume_job(self, name: str) -> Job:
+    def resume_job(self, name: str, **options: Any) -> Job:
         self._note("resume_job", name)
         return make_job(self._full(name))
 
@@ -361,7 +361,7 @@ class FakeClient:
         self._note("set_queue", queue, validate_only=validate_only)
         return replace(queue, etag=77)
 
-    def pause_queue(self, name: str, note: str, kind: QueueKind) -> Queue:
+    def pause_queue(self, name: str, note: str, kind: QueueKind, **options: Any) -> Queue:
         self._note("pause_queue", name, note, kind)
         return Queue(name=name, kind=kind, paused=True, pause_note=note, etag=78)
 

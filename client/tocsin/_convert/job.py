@@ -61,7 +61,7 @@ _COMMON = (
     *("catchup_limit", "max_runs", "keep_runs", "max_concurrent_runs", "concurrency_key"),
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
-    "uncounted_drains",
+    *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -201,6 +201,13 @@ def from_job(message: job_pb2.Job) -> Job:
         max_runs=message.max_runs,
         keep_runs=message.keep_runs,
         uncounted_drains=message.uncounted_drains,
+        finish_within=optional_duration(message, "finish_within") or None,
+        pause_after_failures=message.pause_after_failures,
+        start_paused=message.start_paused,
+        held=message.held,
+        resume_time=optional_time(message, "resume_time"),
+        held_run_count=message.held_run_count,
+        catchup_count=message.catchup_count,
         finished=message.finished,
         occurrence_run_count=message.occurrence_run_count,
         start_deadline=optional_duration(message, "start_deadline"),

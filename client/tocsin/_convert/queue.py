@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from tocsin._convert.common import from_enum, optional_duration, to_enum, wire_duration
+from tocsin._convert.common import (
+    from_enum,
+    optional_duration,
+    optional_time,
+    to_enum,
+    wire_duration,
+)
 from tocsin.types import Queue, QueueKind, RateLimit
 from tocsin.v1 import queue_pb2
 
@@ -46,6 +52,7 @@ def from_queue(message: queue_pb2.Queue) -> Queue:
         etag=message.etag,
         paused=message.paused,
         pause_note=message.pause_note,
+        resume_time=optional_time(message, "resume_time"),
         held_run_count=message.held_run_count,
         waiting_run_count=message.waiting_run_count,
         worker_count=message.worker_count,

@@ -11,7 +11,17 @@ from typing import Any
 
 from tocsin._specs.cron_dialects import Dialect
 from tocsin._specs.times import zone_name
-from tocsin._specs.values import AFTER, DURATION, INSTANT, PAYLOAD, Choice, Number, Pairs, Text
+from tocsin._specs.values import (
+    AFTER,
+    DURATION,
+    INSTANT,
+    PAYLOAD,
+    Choice,
+    Flag,
+    Number,
+    Pairs,
+    Text,
+)
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import DstFold, DstGap
 from tocsin.types import EventKind, Job, MisfirePolicy, OverlapPolicy
@@ -31,7 +41,7 @@ class Field:
     """
 
     key: str
-    kind: Text | Number | Choice
+    kind: Text | Number | Choice | Flag
     help: str
     _: KW_ONLY
     attribute: str = ""
@@ -357,6 +367,26 @@ ATTRIBUTE_FIELDS = (
         "Raise an alert if no run succeeds for this long.",
         attribute="must_succeed_within",
         default="no alert",
+    ),
+    Field(
+        "finish_within",
+        DURATION,
+        "Raise an event if a run has not finished this long after its nominal time.",
+        attribute="finish_within",
+        default="no deadline",
+    ),
+    Field(
+        "pause_after_failures",
+        Number(1, 1_000),
+        "Pause and hold the job after N failed runs in a row.",
+        attribute="pause_after_failures",
+        default="never",
+    ),
+    Field(
+        "paused",
+        Flag(),
+        "Create the job paused. This neither pauses nor resumes a job that exists.",
+        attribute="start_paused",
     ),
     Field(
         "start_deadline",

@@ -24,14 +24,14 @@ _KEYS = {
     "misfire": "catchup",
     "exclude": "calendar calendars holidays",
 }
-_PAUSE = "a definition cannot pause a job: use `tocsin job pause`"
+_PAUSE = "`paused: true` creates a job paused; for one that exists, use `tocsin job pause`"
 _NOTIFY = "subscribe to failures with `tocsin notification create`"
 
 KEY_BY_GUESS = {guess: key for key, guesses in _KEYS.items() for guess in guesses.split()}
 # The advice for each guess.
 GUESSES = {
     **{guess: f"did you mean {key}?" for guess, key in KEY_BY_GUESS.items()},
-    **dict.fromkeys(("paused", "enabled", "disabled", "suspend"), _PAUSE),
+    **dict.fromkeys(("enabled", "disabled", "suspend"), _PAUSE),
     **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
     "schedule": "did you mean cron, every, at or schedules?",
     "namespace": "write the name as job: NAMESPACE/JOB",

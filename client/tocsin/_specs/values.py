@@ -53,6 +53,19 @@ class Number:
 
 
 @dataclass(frozen=True)
+class Flag:
+    """An option without a value, or true or false in a file."""
+
+    def parse(self, text: str) -> bool:
+        if text.casefold() not in ("true", "false"):
+            raise SpecError(f"got {text!r}, expected true or false")
+        return text.casefold() == "true"
+
+    def write(self, value: bool) -> bool | None:
+        return value or None
+
+
+@dataclass(frozen=True)
 class Choice:
     """A member of an enumeration, except the first, which means "not set"."""
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from datetime import UTC
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from tocsin._specs.errors import SpecError
-from tocsin._specs.times import parse_duration, parse_end_of_day, parse_instant
+from tocsin._specs.relative_times import parse_time, resolve_time
+from tocsin._specs.times import parse_duration, parse_end_of_day, parse_instant, shown_instant
+from tocsin.types import Job, Queue
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]
@@ -45,3 +47,23 @@ def usage_errors() -> Iterator[None]:
         yield
     except SpecError as error:
         raise click.UsageError(str(error)) from error
+
+
+def _pause_end(text: str) -> datetime:
+    return resolve_time(parse_time(text), None, option="--until")
+
+
+until_option = click.option(
+    "--until",
+    type=Parsed("TIME", _pause_end),
+    metavar="TIME",
+    help="End the pause at this time: +2h, 14:00 in this machine's zone, 'tomorrow 09:00' or "
+    "2026-11-29T07:00Z. At most 366 days ahead.  [default: no end]",
+)
+
+
+def shown_pause(paused: Job | Queue) -> str:
+    """Such as `paused`, or `paused and held until 2026-11-29T07:00:00Z`."""
+    held = " and held" if isinstance(paused, Job) and paused.held else ""
+    until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
+    return f"paused{held}{until}"

@@ -6,7 +6,7 @@ The commands are made once and belong to either group; what a name stands for is
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, cast
 
 import click
@@ -17,7 +17,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, filter_option, global_options, pass_settings, stale_option
 from tocsin.cli._output import Column
-from tocsin.cli._values import ParamType
+from tocsin.cli._values import ParamType, shown_pause, until_option
 from tocsin.schedule import duration
 from tocsin.types import Queue, QueueKind, RateLimit
 
@@ -197,18 +197,19 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     @group.command(short_help=f"Stop dispatching a {noun}'s runs.")
     @click.argument("name", shell_complete=names_of)
     @click.option("--note", default="", help="Reason for the pause, shown with pending runs.")
+    @until_option
     @global_options
     @pass_settings
-    def pause(settings: Settings, /, *, name: str, note: str) -> None:
+    def pause(settings: Settings, /, *, name: str, note: str, until: datetime | None) -> None:
         with settings.client() as client:
-            found = client.pause_queue(name, note, kind)
+            found = client.pause_queue(name, note, kind, until=until)
             _note_if_unused(client, found)
             _show(settings, found)
 
     _describe(
         pause,
         f"Stop dispatching a {noun}'s runs. Leased runs continue, and jobs still create runs.",
-        f"tocsin {noun} pause NAME --note 'maintenance until 14:00, ask ops'",
+        f"tocsin {noun} pause NAME --until 14:00 --note 'maintenance, ask ops'",
     )
 
     @group.command(short_help=f"Resume a paused {noun}.")
@@ -299,7 +300,7 @@ def _print(found: Queue) -> None:
 def _shown_state(found: Queue) -> str:
     if not found.paused:
         return "open"
-    return f"paused: {found.pause_note}" if found.pause_note else "paused"
+    return shown_pause(found) + (f": {found.pause_note}" if found.pause_note else "")
 
 
 def _shown_held(found: Queue) -> str:

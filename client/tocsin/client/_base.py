@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from tocsin._transport.channel import Pool
+from tocsin.errors import ApiError, FailedPrecondition
+from tocsin.v1 import cluster_pb2
 
 PAGE_SIZE = 1000
 
@@ -12,3 +14,22 @@ class ServiceCalls:
 
     _pool: Pool
     timeout: float
+    _schema = 0  # that every node is known to support
+
+    async def _require_schema(self, schema: int, feature: str) -> None:
+        """Raises FailedPrecondition if a node is so old that it would ignore a feature."""
+        if schema <= self._schema:
+            return
+        request = cluster_pb2.RequireSchemaRequest(schema=schema)
+        try:
+            await self._pool.call(lambda s: s.cluster.RequireSchema, request, within=self.timeout)
+        except ApiError as error:
+            lacks_method = type(error) is ApiError and not error.reason
+            if not lacks_method and error.reason != "SCHEMA_TOO_OLD":
+                raise
+            raise FailedPrecondition(
+                f"a node is too old for {feature}",
+                reason="SCHEMA_TOO_OLD",
+                hint="upgrade every node",
+            ) from error
+        self._schema = schema

@@ -59,6 +59,9 @@ class JobFields(TypedDict, total=False):
     max_runs: int
     keep_runs: int
     uncounted_drains: int
+    finish_within: timedelta | None
+    pause_after_failures: int
+    start_paused: bool
     start_deadline: timedelta | None
     max_concurrent_runs: int
     concurrency_key: str

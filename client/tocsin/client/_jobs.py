@@ -17,7 +17,7 @@ from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._handlers import JobFields, job_of
-from tocsin.client._later import trigger_later
+from tocsin.client._later import pause_end, trigger_later
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
@@ -42,6 +42,12 @@ UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # of one ApplyJobs call,
 BATCH_BYTES = 1024 * 1024  # and about so many bytes,
 BATCHES_MAX = 4  # and so many calls at a time
+_NEWER_FIELDS = "finish_within, pause_after_failures or a job that is created paused"
+
+
+def _is_newer(job: Job) -> bool:
+    """Whether a leader before 0.3.0 would silently drop a safeguard of this job."""
+    return bool(job.start_paused or job.finish_within or job.pause_after_failures)
 
 
 class JobCalls(RunCalls):
@@ -72,6 +78,8 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
+        if _is_newer(job):
+            await self._require_schema(6, _NEWER_FIELDS)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
@@ -123,6 +131,8 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
+        if _is_newer(wanted):
+            await self._require_schema(6, _NEWER_FIELDS)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
         return _convert.from_update(response)
 
@@ -212,8 +222,18 @@ class JobCalls(RunCalls):
         request_id = request_id_or_new(request_id)
         results: list[JobResult] = []
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
+        has_newer = False
+
+        def noted() -> Iterator[Job]:
+            nonlocal has_newer
+            for job in jobs:
+                has_newer = has_newer or _is_newer(job)
+                yield job
+
         try:
-            for number, batch in enumerate(_batches(jobs)):
+            for number, batch in enumerate(_batches(noted())):
+                if has_newer:
+                    await self._require_schema(6, _NEWER_FIELDS)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))
                 if len(calls) >= BATCHES_MAX:
@@ -335,11 +355,21 @@ class JobCalls(RunCalls):
         )
         await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)
 
-    async def pause_job(self, name: str, note: str = "", *, request_id: str | None = None) -> Job:
-        """Stops scheduling a job. Existing runs continue, and triggers still work.
+    async def pause_job(
+        self,
+        name: str,
+        note: str = "",
+        *,
+        hold: bool = False,
+        until: datetime | None = None,
+        request_id: str | None = None,
+    ) -> Job:
+        """Stops scheduling a job. Running attempts continue, and triggers still work.
 
         Args:
             note: Why the job is paused. At most 256 characters.
+            hold: Also keep waiting runs, retries and runs created by `after` from starting.
+            until: When the job resumes by itself, in the next 366 days.
 
         Raises:
             NotFound: The job does not exist.
@@ -351,18 +381,33 @@ class JobCalls(RunCalls):
             False
         """
         request = job_pb2.PauseJobRequest(
-            name=name, note=note, request_id=request_id_or_new(request_id)
+            name=name,
+            note=note,
+            hold=hold,
+            resume_time=pause_end(until),
+            request_id=request_id_or_new(request_id),
         )
+        if hold or until is not None:
+            await self._require_schema(6, "a pause that holds or has an end")
         response = await self._pool.call(lambda s: s.jobs.PauseJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 
-    async def resume_job(self, name: str, *, request_id: str | None = None) -> Job:
+    async def resume_job(
+        self, name: str, *, skip: bool = False, request_id: str | None = None
+    ) -> Job:
         """Resumes a job. Its misfire policy decides what came due during the pause.
+
+        Args:
+            skip: Skip what came due during the pause, and cancel the held runs.
 
         Raises:
             NotFound: The job does not exist.
         """
-        request = job_pb2.ResumeJobRequest(name=name, request_id=request_id_or_new(request_id))
+        request = job_pb2.ResumeJobRequest(
+            name=name, skip=skip, request_id=request_id_or_new(request_id)
+        )
+        if skip:
+            await self._require_schema(6, "a resume that skips")
         response = await self._pool.call(lambda s: s.jobs.ResumeJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 

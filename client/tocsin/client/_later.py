@@ -1,9 +1,11 @@
-"""Triggers a run for a later time."""
+"""Requests that name a later time: a trigger for later, and the end of a pause."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
+
+from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _convert
 from tocsin.errors import ApiError, FailedPrecondition
@@ -52,6 +54,15 @@ def later_request(
     else:
         raise TypeError(f"at: got {type(at).__name__}, expected a datetime with a time zone")
     return request
+
+
+def pause_end(until: object) -> Timestamp | None:
+    """The end of a pause on the wire. Raises TypeError or ValueError."""
+    if until is None:
+        return None
+    if not isinstance(until, datetime):
+        raise TypeError(f"until: got {type(until).__name__}, expected a datetime with a time zone")
+    return _convert.timestamp(until)
 
 
 def _delay_ms(delay: object) -> int:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from datetime import datetime
 
 from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.client._later import pause_end
 from tocsin.types import Queue, QueueKind
 from tocsin.v1 import queue_pb2
 
@@ -86,11 +88,15 @@ class QueueCalls(ServiceCalls):
         note: str = "",
         kind: QueueKind | str = QueueKind.QUEUE,
         *,
+        until: datetime | None = None,
         request_id: str | None = None,
     ) -> Queue:
         """Stops dispatching the runs of a queue or namespace.
 
         Leased runs continue, and jobs continue to fire.
+
+        Args:
+            until: When the pause ends by itself, in the next 366 days.
 
         Example:
             >>> client.pause_queue("mail", "provider outage").paused
@@ -102,8 +108,11 @@ class QueueCalls(ServiceCalls):
             kind=_convert.to_queue_kind(kind),
             name=name,
             note=note,
+            resume_time=pause_end(until),
             request_id=request_id or new_request_id(),
         )
+        if until is not None:
+            await self._require_schema(6, "a pause with an end")
         response = await self._pool.call(
             lambda s: s.queues.PauseQueue, request, within=self.timeout
         )

@@ -80,6 +80,11 @@ class ClusterServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
                 _registered_method=True)
+        self.RequireSchema = channel.unary_unary(
+                '/tocsin.v1.ClusterService/RequireSchema',
+                request_serializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.FromString,
+                _registered_method=True)
         self.ListMembers = channel.unary_unary(
                 '/tocsin.v1.ClusterService/ListMembers',
                 request_serializer=tocsin_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
@@ -170,6 +175,15 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RequireSchema(self, request, context):
+        """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
+        Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
+        UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListMembers(self, request, context):
         """Lists the members as the leader sees them.
         """
@@ -240,6 +254,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ListEndpoints,
                     request_deserializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.SerializeToString,
+            ),
+            'RequireSchema': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequireSchema,
+                    request_deserializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.SerializeToString,
             ),
             'ListMembers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListMembers,
@@ -501,6 +520,33 @@ class ClusterService(object):
             '/tocsin.v1.ClusterService/ListEndpoints',
             tocsin_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
             tocsin_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequireSchema(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.ClusterService/RequireSchema',
+            tocsin_dot_v1_dot_cluster__pb2.RequireSchemaRequest.SerializeToString,
+            tocsin_dot_v1_dot_cluster__pb2.RequireSchemaResponse.FromString,
             options,
             channel_credentials,
             insecure,

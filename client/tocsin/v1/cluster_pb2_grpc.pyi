@@ -61,6 +61,11 @@ class ClusterServiceStub:
     """Lists the API addresses that the called node knows. Clients poll it to follow membership
     changes.
     """
+    RequireSchema: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RequireSchemaRequest, _cluster_pb2.RequireSchemaResponse]
+    """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
+    Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
+    UNIMPLEMENTED.
+    """
     ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the members as the leader sees them."""
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
@@ -104,6 +109,11 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     ListEndpoints: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEndpointsRequest, _cluster_pb2.ListEndpointsResponse]  # type: ignore[assignment]
     """Lists the API addresses that the called node knows. Clients poll it to follow membership
     changes.
+    """
+    RequireSchema: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RequireSchemaRequest, _cluster_pb2.RequireSchemaResponse]  # type: ignore[assignment]
+    """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
+    Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
+    UNIMPLEMENTED.
     """
     ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the members as the leader sees them."""
@@ -199,6 +209,17 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.ListEndpointsResponse, _abc.Awaitable[_cluster_pb2.ListEndpointsResponse]]:
         """Lists the API addresses that the called node knows. Clients poll it to follow membership
         changes.
+        """
+
+    @_abc_1.abstractmethod
+    def RequireSchema(
+        self,
+        request: _cluster_pb2.RequireSchemaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RequireSchemaResponse, _abc.Awaitable[_cluster_pb2.RequireSchemaResponse]]:
+        """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
+        Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
+        UNIMPLEMENTED.
         """
 
     @_abc_1.abstractmethod

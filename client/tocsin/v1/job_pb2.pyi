@@ -346,6 +346,13 @@ class Job(_message.Message):
     PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
     KEEP_RUNS_FIELD_NUMBER: _builtins.int
     UNCOUNTED_DRAINS_FIELD_NUMBER: _builtins.int
+    FINISH_WITHIN_FIELD_NUMBER: _builtins.int
+    PAUSE_AFTER_FAILURES_FIELD_NUMBER: _builtins.int
+    START_PAUSED_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    RESUME_TIME_FIELD_NUMBER: _builtins.int
+    HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -437,6 +444,22 @@ class Job(_message.Message):
     """How many attempts of a run may be stopped by a worker's drain without counting, 0 to 100. Each
     raises the run's `max_attempts` by one, and is retried without a backoff. Default: 0.
     """
+    pause_after_failures: _builtins.int
+    """Pauses the job with a hold, and raises an AUTO_PAUSED event, when this many runs in a row have
+    ended as FAILED. Only a success resets the count. Up to 1,000. Default: 0, never.
+    """
+    start_paused: _builtins.bool
+    """Creates the job paused with a hold. It has no effect on a job that exists. Default: false."""
+    held: _builtins.bool
+    """Output only. The job's pause also keeps its waiting runs from starting."""
+    held_run_count: _builtins.int
+    """Output only. The number of held runs that a resume would release, counted up to 2,000. Only
+    GetJob and PauseJob set it.
+    """
+    catchup_count: _builtins.int
+    """Output only. The number of occurrences from the pause that a resume would make due now. Only
+    GetJob sets it.
+    """
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """At most 16. A job without schedules runs only on demand. A time that several schedules name is
@@ -492,7 +515,7 @@ class Job(_message.Message):
     @_builtins.property
     def after(self) -> _containers.RepeatedCompositeFieldContainer[Global___After]:
         """Upstream jobs, at most 16. Each upstream run that ends with a matching outcome creates a run of
-        this job, even while this job is paused. A deleted upstream job starts no runs.
+        this job, which waits only if this job's pause holds. A deleted upstream job starts no runs.
         """
 
     @_builtins.property
@@ -545,6 +568,18 @@ class Job(_message.Message):
     @_builtins.property
     def last_run_time(self) -> _timestamp_pb2.Timestamp:
         """Output only. When `last_run` finished."""
+
+    @_builtins.property
+    def finish_within(self) -> _duration_pb2.Duration:
+        """Raises one OVERDUE event for a run that has not finished this long after its nominal time, or
+        its due time if it has none. That includes a run that is still queued, and an occurrence that
+        the overlap policy, misfire policy or start deadline skipped. It stops nothing. 1 second to 400
+        days. Default: no deadline.
+        """
+
+    @_builtins.property
+    def resume_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. When the pause ends by itself. Unset if it does not."""
 
     def __init__(
         self,
@@ -601,10 +636,17 @@ class Job(_message.Message):
         payload_hidden: _builtins.bool = ...,
         keep_runs: _builtins.int = ...,
         uncounted_drains: _builtins.int = ...,
+        finish_within: _duration_pb2.Duration | None = ...,
+        pause_after_failures: _builtins.int = ...,
+        start_paused: _builtins.bool = ...,
+        held: _builtins.bool = ...,
+        resume_time: _timestamp_pb2.Timestamp | None = ...,
+        held_run_count: _builtins.int = ...,
+        catchup_count: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "finish_within", b"finish_within", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finished", b"finished", "handler", b"handler", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1305,6 +1347,8 @@ class PauseJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    HOLD_FIELD_NUMBER: _builtins.int
+    RESUME_TIME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     note: _builtins.str
@@ -1313,16 +1357,29 @@ class PauseJobRequest(_message.Message):
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
     """
+    hold: _builtins.bool
+    """Also keep waiting runs, retries and dependent runs from starting. Runs that are triggered during
+    the hold are exempt. Once 100 runs wait, the newest covers further dependent runs. Only a resume
+    ends a hold. Needs command schema 6; see `ClusterService.RequireSchema`.
+    """
+    @_builtins.property
+    def resume_time(self) -> _timestamp_pb2.Timestamp:
+        """When the job resumes by itself, in the next 366 days. Default: never, also if an earlier pause
+        had an end. Needs command schema 6.
+        """
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         note: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        hold: _builtins.bool = ...,
+        resume_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "note", b"note", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "name", b"name", "note", b"note", "request_id", b"request_id", "resume_time", b"resume_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1356,21 +1413,27 @@ class ResumeJobRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SKIP_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
     """
+    skip: _builtins.bool
+    """Record the occurrences of the paused period as skipped, and cancel the held runs, except those
+    that were triggered for a time that is still to come. Nodes before 0.3.0 ignore it.
+    """
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        skip: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id", "skip", b"skip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

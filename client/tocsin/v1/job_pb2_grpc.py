@@ -187,7 +187,8 @@ class JobServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def PauseJob(self, request, context):
-        """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work.
+        """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
+        `hold` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -52,7 +52,9 @@ class JobServiceStub:
     unless `cancel_active_runs` is set.
     """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
-    """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
+    """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
+    `hold` is set.
+    """
     ResumeJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]
     """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
     the same log entry.
@@ -121,7 +123,9 @@ class JobServiceAsyncStub(JobServiceStub):
     unless `cancel_active_runs` is set.
     """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
-    """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
+    """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
+    `hold` is set.
+    """
     ResumeJob: _aio.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]  # type: ignore[assignment]
     """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
     the same log entry.
@@ -223,7 +227,9 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.PauseJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.PauseJobResponse, _abc.Awaitable[_job_pb2.PauseJobResponse]]:
-        """Stops scheduling a job until ResumeJob. Existing runs continue, and triggers still work."""
+        """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
+        `hold` is set.
+        """
 
     @_abc_1.abstractmethod
     def ResumeJob(

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
@@ -58,6 +59,7 @@ class Queue(_message.Message):
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
     WAITING_RUN_COUNT_FIELD_NUMBER: _builtins.int
     WORKER_COUNT_FIELD_NUMBER: _builtins.int
+    RESUME_TIME_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -84,6 +86,10 @@ class Queue(_message.Message):
     def rate_limit(self) -> Global___RateLimit:
         """How fast runs are dispatched. Default: no limit."""
 
+    @_builtins.property
+    def resume_time(self) -> _timestamp_pb2.Timestamp:
+        """Output only. When the pause ends by itself. Unset if it does not."""
+
     def __init__(
         self,
         *,
@@ -97,10 +103,11 @@ class Queue(_message.Message):
         held_run_count: _builtins.int = ...,
         waiting_run_count: _builtins.int = ...,
         worker_count: _builtins.int = ...,
+        resume_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["rate_limit", b"rate_limit"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rate_limit", b"rate_limit", "resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "rate_limit", b"rate_limit", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["etag", b"etag", "held_run_count", b"held_run_count", "kind", b"kind", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "pause_note", b"pause_note", "paused", b"paused", "rate_limit", b"rate_limit", "resume_time", b"resume_time", "waiting_run_count", b"waiting_run_count", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -312,6 +319,7 @@ class PauseQueueRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    RESUME_TIME_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -322,6 +330,10 @@ class PauseQueueRequest(_message.Message):
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
     """
+    @_builtins.property
+    def resume_time(self) -> _timestamp_pb2.Timestamp:
+        """When the pause ends by itself, in the next 366 days. Default: never. Needs command schema 6."""
+
     def __init__(
         self,
         *,
@@ -329,10 +341,11 @@ class PauseQueueRequest(_message.Message):
         name: _builtins.str = ...,
         note: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        resume_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "note", b"note", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "note", b"note", "request_id", b"request_id", "resume_time", b"resume_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -119,6 +119,10 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     """The job has not succeeded within `must_succeed_within`."""
     EVENT_KIND_ALERT_CLEARED: _EventKind.ValueType  # 5
     """A run succeeded and cleared that alert."""
+    EVENT_KIND_OVERDUE: _EventKind.ValueType  # 6
+    """A run has not finished within `finish_within`, or was skipped. `error_message` has the details."""
+    EVENT_KIND_AUTO_PAUSED: _EventKind.ValueType  # 7
+    """The job was paused because of `pause_after_failures`. `error_message` is the pause's note."""
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The events that a subscription can receive."""
@@ -134,6 +138,10 @@ EVENT_KIND_ALERT_RAISED: EventKind.ValueType  # 4
 """The job has not succeeded within `must_succeed_within`."""
 EVENT_KIND_ALERT_CLEARED: EventKind.ValueType  # 5
 """A run succeeded and cleared that alert."""
+EVENT_KIND_OVERDUE: EventKind.ValueType  # 6
+"""A run has not finished within `finish_within`, or was skipped. `error_message` has the details."""
+EVENT_KIND_AUTO_PAUSED: EventKind.ValueType  # 7
+"""The job was paused because of `pause_after_failures`. `error_message` is the pause's note."""
 Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _AttemptOutcome:

@@ -32,6 +32,7 @@ from tocsin_node.config import Config
 from tocsin_node.core.job_traits import has_relative_names
 from tocsin_node.core.model import (
     DAY_MS,
+    DEFAULT_EVENTS,
     DEFAULT_NAMESPACE,
     SECOND_MS,
     After,
@@ -60,6 +61,7 @@ LABEL_CHARS_MAX = 63
 ERROR_KINDS_MAX = 32
 KEEP_RUNS_MAX = 10_000
 UNCOUNTED_DRAINS_MAX = 100
+FAILURES_MAX = 1_000  # of `pause_after_failures`
 MAX_RUNS_MAX = 1_000_000_000
 CONCURRENT_MAX = 1_000_000
 START_DEADLINE_MS_MAX = 31 * DAY_MS
@@ -177,6 +179,9 @@ def job_spec(
         on_excluded=on_excluded(job.on_excluded, job.exclusions, f"{field}.on_excluded", faults),
         keep_runs=_keep_runs(job.keep_runs, f"{field}.keep_runs", faults),
         uncounted_drains=_drains(job.uncounted_drains, f"{field}.uncounted_drains", faults),
+        finish_within_ms=_finish_within(job, field, faults),
+        pause_after_failures=_pause_after_failures(job, field, faults),
+        start_paused=job.start_paused,
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),
         start_deadline_ms=_start_deadline(job, field, faults),
         max_concurrent_runs=_concurrent(
@@ -434,6 +439,23 @@ def _drains(value: int, field: str, faults: Violations) -> int:
     return value
 
 
+def _finish_within(job: job_pb2.Job, field: str, faults: Violations) -> int:
+    if not (job.finish_within.seconds or job.finish_within.nanos):
+        return 0
+    if job.HasField("notify"):
+        faults.add(f"{field}.finish_within", "got a duration, allowed: none when notify is set")
+    return _length_or(job, "finish_within", 0, field, faults, least=SECOND_MS, most=400 * DAY_MS)
+
+
+def _pause_after_failures(job: job_pb2.Job, field: str, faults: Violations) -> int:
+    value, where = job.pause_after_failures, f"{field}.pause_after_failures"
+    if not 0 <= value <= FAILURES_MAX:
+        faults.expected(where, value, f"1 to {FAILURES_MAX}, or 0 for never")
+    elif value and job.HasField("notify"):
+        faults.add(where, "got a number, allowed: none when notify is set")
+    return value
+
+
 def _max_runs(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= MAX_RUNS_MAX:
         faults.expected(field, value, f"1 to {MAX_RUNS_MAX}, or 0 for no limit")
@@ -528,7 +550,7 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
             kinds.append(_EVENT[kind])
     if len(job.notify.events) > len(_EVENT) or len(set(kinds)) < len(kinds):
         faults.add(f"{where}.events", "got an event twice, allowed: each once")
-    events = kinds or [kind for kind in EventKind if kind is not EventKind.ATTEMPT_FAILED]
+    events = kinds or DEFAULT_EVENTS
     if len(job.notify.jobs) > NOTIFY_JOBS_MAX:
         problem = f"got {len(job.notify.jobs)} jobs, allowed: at most {NOTIFY_JOBS_MAX}"
         faults.add(f"{where}.jobs", problem)

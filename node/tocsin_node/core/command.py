@@ -16,6 +16,7 @@ import msgspec
 from tocsin_node.core.access import Actor, NamespacePolicy, Principal, Token
 from tocsin_node.core.compat import Since, required_schema, trimmed
 from tocsin_node.core.model import (
+    OPT_IN_EVENTS,
     SECOND_MS,
     AttemptOutcome,
     ByteLimits,
@@ -160,6 +161,8 @@ class PauseJob(Command, frozen=True, tag=5):
     note: str
     decisions: tuple[Decision, ...]
     plan: Plan
+    hold: Annotated[bool, Since(6)] = False
+    until_ms: Annotated[int, Since(6)] = 0
 
 
 class ResumeJob(Command, frozen=True, tag=6):
@@ -172,6 +175,7 @@ class ResumeJob(Command, frozen=True, tag=6):
     mark_time_ms: int
     decisions: tuple[Decision, ...]
     plan: Plan
+    until_ms: Annotated[int, Since(6)] = 0  # if not 0, only a pause that ends at this time
 
 
 class TriggerJob(Command, frozen=True, tag=7):
@@ -291,6 +295,8 @@ class PauseGate(Command, frozen=True, tag=17):
     name: str
     paused: bool
     note: str
+    # When the pause ends. In a resume, if not 0: only a pause that ends at this time.
+    until_ms: Annotated[int, Since(6)] = 0
 
 
 class DeleteGate(Command, frozen=True, tag=18):
@@ -384,6 +390,14 @@ class RaiseAlert(Command, frozen=True, tag=23):
 
     name: str
     uid: int
+
+
+class RaiseOverdue(Command, frozen=True, tag=95):
+    """Raises the event of a finish deadline that has passed."""
+
+    schema: ClassVar[int] = 6
+
+    name: str  # of its `FinishDeadline`
 
 
 class SaveCheckpoint(Command, frozen=True, tag=21):
@@ -634,6 +648,7 @@ AnyCommand = (
     | SaveCheckpoint
     | LeaseUsed
     | RaiseAlert
+    | RaiseOverdue
     | UseSchema
     | SetByteLimits
     | BeginIncarnation
@@ -662,6 +677,8 @@ AnyCommand = (
 
 def _schema_of(spec: JobSpec) -> int:
     """An older release would read the definition without the subscription, and go its own way."""
+    if spec.notify is not None and not OPT_IN_EVENTS.isdisjoint(spec.notify.events):
+        return max(6, required_schema(spec))
     return max(required_schema(spec), Command.schema if spec.notify is None else NOTIFY_SCHEMA)
 
 

@@ -59,6 +59,9 @@ TRAITS = {
     "description": Trait.NONE,
     "keep_runs": Trait.NONE,
     "uncounted_drains": Trait.EXECUTION,
+    "finish_within_ms": Trait.NONE,
+    "pause_after_failures": Trait.NONE,
+    "start_paused": Trait.LINK,
 }
 
 

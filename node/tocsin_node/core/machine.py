@@ -53,6 +53,7 @@ from tocsin_node.core.command import (
     PauseGate,
     PauseJob,
     RaiseAlert,
+    RaiseOverdue,
     RecordAction,
     Release,
     ReplanJob,
@@ -86,6 +87,7 @@ from tocsin_node.core.rules import (
     limits,
     moves,
     occurrences,
+    overdue,
     runs,
     zones,
 )
@@ -217,6 +219,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SaveCheckpoint: runs.save_checkpoint,
     LeaseUsed: runs.lease_used,
     RaiseAlert: alerts.raise_alert,
+    RaiseOverdue: overdue.raise_overdue,
     SetByteLimits: _set_byte_limits,
     UseSchema: _use_schema,
     BeginIncarnation: _begin_incarnation,

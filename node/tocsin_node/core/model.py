@@ -111,6 +111,19 @@ class EventKind(enum.StrEnum):
     RECOVERED = "recovered"  # the first run that succeeded after that
     ALERT_RAISED = "alert_raised"  # by the dead-man's switch
     ALERT_CLEARED = "alert_cleared"  # by a run that succeeded
+    OVERDUE = "overdue"  # see rules/overdue.py
+    AUTO_PAUSED = "auto_paused"  # see rules/brakes.py
+
+
+# What a subscription stores if it names no events. Such a one also receives `OPT_IN_EVENTS`.
+DEFAULT_EVENTS = (
+    EventKind.ALERT_CLEARED,
+    EventKind.ALERT_RAISED,
+    EventKind.DEAD_LETTER,
+    EventKind.RECOVERED,
+)
+# Only jobs that ask for them raise these. Naming them needs schema 6.
+OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
 
 
 class Notify(Record, frozen=True):
@@ -283,6 +296,9 @@ class JobSpec(Record, frozen=True):
     description: Annotated[str, Since(5)] = ""
     keep_runs: Annotated[int, Since(6)] = 0  # finished ones; 0: `Limits.runs_per_job`
     uncounted_drains: Annotated[int, Since(6)] = 0  # per run
+    finish_within_ms: Annotated[int, Since(6)] = 0  # after the nominal time; 0: no deadline
+    pause_after_failures: Annotated[int, Since(6)] = 0  # failed runs in a row; 0: never
+    start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
 
 
 class AlertState(Record, frozen=True):
@@ -334,6 +350,12 @@ class Job(Record, frozen=True):
         return since_ms + self.template.must_succeed_within_ms
 
     @property
+    def is_watched(self) -> bool:
+        """Whether the end of a run matters to its alert, its finish deadline or its brake."""
+        spec = self.template
+        return self.watch is not None or spec.finish_within_ms > 0 or spec.pause_after_failures > 0
+
+    @property
     def used_up(self) -> bool:
         """Whether `max_runs` allows no further run."""
         return 0 < self.template.max_runs <= self.run_count
@@ -342,6 +364,25 @@ class Job(Record, frozen=True):
     def finished(self) -> bool:
         """Whether it had nominal times to come, and has none any more."""
         return bool(self.template.schedules) and self.next_time_ms is None
+
+
+class Pause(Record, frozen=True):
+    """The options of a job's pause, if it holds runs or ends by itself."""
+
+    job: str
+    hold_index: int = 0  # log index from which it holds runs; 0: it holds none
+    until_ms: int = 0  # when it ends; 0: when the job is resumed
+    newest: str = ""  # the last run that an upstream job created during the hold
+
+
+class FinishDeadline(Record, frozen=True):
+    """When a run, or a skipped occurrence, becomes overdue."""
+
+    name: str  # of the run; of the job for a skipped occurrence
+    job: str
+    from_ms: int  # the nominal time, or the due time of a run without one
+    until_ms: int
+    skipped: str = ""  # the reason in the ledger
 
 
 class Lease(Record, frozen=True):
@@ -641,6 +682,7 @@ class ScopeLimits(Record, frozen=True):
     level: int = 0  # of the bucket, see limits.py
     level_time_ms: int = 0
     rate_interval_ms: int = SECOND_MS
+    until_ms: Annotated[int, Since(6)] = 0  # when its pause ends; 0: when it is resumed
 
 
 class Limits(Record, frozen=True):

@@ -26,10 +26,12 @@ from tocsin_node.core.model import (
     CalendarSpec,
     Dropped,
     Fence,
+    FinishDeadline,
     Job,
     JobSpec,
     Limits,
     Origin,
+    Pause,
     Range,
     Record,
     Request,
@@ -788,6 +790,8 @@ _TABLES = (
         _load_admin_evicted,
     ),
     _Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
+    _Table("pauses", Pause, lambda state: state.pauses.values(), State.put_pause),
+    _Table("deadlines", FinishDeadline, lambda state: state.deadlines.values(), State.put_deadline),
 )
 
 _LOADERS: dict[str, _Loader] = {

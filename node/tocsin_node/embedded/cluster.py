@@ -369,6 +369,7 @@ class EmbeddedCluster:
         instants = [
             _next_due_ms(state, now_ms),
             state.alerts.next_ms(),
+            state.timers.next_ms(),
             server.group.dispatcher.permit_time_ms,
         ]
         for name in state.waiting:
@@ -388,7 +389,8 @@ class EmbeddedCluster:
         """
         server = self._leader()
         state, now_ms = server.group.replica.state, self.wall_ms()
-        is_due = bool(state.due.jobs(now_ms, 1))
+        timer_ms = state.timers.next_ms()
+        is_due = bool(state.due.jobs(now_ms, 1)) or (timer_ms is not None and timer_ms <= now_ms)
         waits = bool(self._attempts) and any(
             state.runs[name].ready_time_ms <= now_ms for name in state.waiting
         )

@@ -393,7 +393,11 @@ class Leases(LeaderLoop):
             self._tasks.spawn(self._end_logged(ends[at : at + LOOKS_MAX]), "ending leases")
 
     async def _end_logged(self, ends: Sequence[Expire | Release]) -> None:
-        for command, result in zip(ends, await self.end(ends), strict=True):
+        try:
+            results = await self.end(ends)
+        except RaftError:
+            return  # the term has ended, and the next leader expires these leases
+        for command, result in zip(ends, results, strict=True):
             live = self._live.get(command.run)
             if isinstance(result, Rejected) and live is not None and live.token == command.token:
                 # Nothing but its end takes a lease out of the state, and its end was refused.

@@ -49,7 +49,7 @@ _OUTCOME_WORDS = {
 _SKIP_WORDS = {
     "overlap": "skipped: another run of the job was active, and its overlap policy is to skip",
     "deadline": "skipped: its start deadline passed before a worker had a free slot",
-    "pause": "skipped: the job was paused, and was changed before it was resumed",
+    "pause": "skipped: the job was paused, and was then changed or resumed with --skip",
     EXCLUDED: "skipped: a calendar of the job excludes it",
 }
 _ATTEMPT_WORDS = {

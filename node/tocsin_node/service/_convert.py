@@ -68,6 +68,9 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     proto.etag = stored.version
     proto.paused = stored.paused
     proto.pause_note = stored.pause_note
+    if (pause := state.pauses.get(stored.name)) is not None:
+        proto.held = pause.hold_index > 0
+        put_time(proto.resume_time, pause.until_ms or None)
     if not stored.paused:
         put_time(proto.next_fire_time, stored.next_time_ms)
     put_time(proto.create_time, stored.create_time_ms)
@@ -139,6 +142,8 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         max_runs=spec.max_runs,
         keep_runs=spec.keep_runs,
         uncounted_drains=spec.uncounted_drains,
+        pause_after_failures=spec.pause_after_failures,
+        start_paused=spec.start_paused,
         max_concurrent_runs=spec.max_concurrent_runs,
         concurrency_key=spec.concurrency_key,
         max_concurrent_per_key=spec.max_concurrent_per_key,
@@ -158,6 +163,8 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
     proto.misfire_grace.SetInParent()
     proto.jitter.FromMilliseconds(spec.jitter_ms)
     proto.must_succeed_within.FromMilliseconds(spec.must_succeed_within_ms)
+    if spec.finish_within_ms:
+        proto.finish_within.FromMilliseconds(spec.finish_within_ms)
     if spec.exclusions:
         proto.exclusions.extend(spec.exclusions)
         proto.on_excluded = ON_EXCLUDED[spec.on_excluded]

@@ -17,7 +17,7 @@ from pathlib import Path
 from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
 from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
-from tocsin_node.core.command import ClockBase
+from tocsin_node.core.command import SCHEMA, ClockBase
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
 from tocsin_node.raft.engine import (
@@ -72,6 +72,14 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._backing_up = False
         self._began_ms = replica.clock.elapsed_ms()
         self._version = importlib.metadata.version("tocsin")
+
+    async def RequireSchema(  # noqa: N802
+        self, request: cluster_pb2.RequireSchemaRequest, context: CallContext
+    ) -> cluster_pb2.RequireSchemaResponse:
+        if request.schema > SCHEMA:
+            raise RequestError("SCHEMA_TOO_OLD", f"the leader supports schemas up to {SCHEMA}")
+        self._replica.require_schema(request.schema)
+        return cluster_pb2.RequireSchemaResponse()
 
     async def GetStatus(  # noqa: N802
         self, request: cluster_pb2.GetStatusRequest, context: CallContext

@@ -156,6 +156,7 @@ _ROWS = (
         Route.LEADER,
         p.recorded_admin(lambda request: request.target_id),
     ),
+    Method("ClusterService/RequireSchema", Effect.READ, Route.LEADER, p.ANY_TOKEN),
     Method("ClusterService/ListEndpoints", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
     Method("ClusterService/ListMembers", Effect.READ, Route.LEADER, p.MONITOR),
     Method("ClusterService/AddMember", Effect.WRITE, Route.LEADER, p.ADMIN),

@@ -14,6 +14,7 @@ from heapq import merge
 from tocsin.v1 import queue_pb2
 from tocsin_node import admission
 from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
+from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, namespace_of
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
@@ -96,9 +97,13 @@ class QueueService(ServiceBase):
         kind = _kind(request.kind, "kind", faults)
         name = _name(request.name, "name", faults)
         note = admission.note(request.note, "note", faults)
-        key = self._key(context, "PauseQueue", request.request_id, faults, kind, name, note)
+        until_ms = pause_end_ms(request, faults)
+        body = (kind, name, note, until_ms) if until_ms else (kind, name, note)
+        key = self._key(context, "PauseQueue", request.request_id, faults, *body)
         faults.refuse_if_any()
-        command = commands.PauseGate(key, kind, name, True, note)
+        if until_ms and self._repeated(key) is None:
+            check_pause_end(until_ms, self._replica.clock.now_ms())
+        command = commands.PauseGate(key, kind, name, True, note, until_ms)
         return queue_pb2.PauseQueueResponse(queue=await self._set(command, context))
 
     async def ResumeQueue(  # noqa: N802
@@ -156,6 +161,7 @@ class QueueService(ServiceBase):
             rate_interval_ms=limits.rate_interval_ms,
             paused=gate is not None and gate.paused,
             note="" if gate is None else gate.note,
+            until_ms=0 if gate is None else gate.until_ms,
         )
         return _queue(kind, name, wanted)
 
@@ -309,6 +315,8 @@ def _queue(kind: ScopeKind, name: str, gate: ScopeLimits | None) -> queue_pb2.Qu
     proto.etag = gate.version
     proto.max_concurrent_runs = gate.max_held
     proto.paused, proto.pause_note = gate.paused, gate.note
+    if gate.until_ms:
+        proto.resume_time.FromMilliseconds(gate.until_ms)
     if gate.rate_runs:
         proto.rate_limit.runs = gate.rate_runs
         proto.rate_limit.burst = gate.burst

@@ -16,7 +16,7 @@ ROLES = ("viewer:red", "operator:red", "editor:red", "worker:red", "monitor", "b
 ALLOWED = {
     method: roles
     for roles, methods in {
-        ROLES: "WhoAmI GetStatus ListEndpoints OpenSession CloseSession",
+        ROLES: "WhoAmI GetStatus RequireSchema ListEndpoints OpenSession CloseSession",
         ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",

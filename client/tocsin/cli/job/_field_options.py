@@ -43,7 +43,11 @@ def _settings(field: Field) -> dict[str, Any]:
     }
 
 
-def _type_settings(kind: values.Text | values.Number | values.Choice) -> dict[str, Any]:
+def _type_settings(
+    kind: values.Text | values.Number | values.Choice | values.Flag,
+) -> dict[str, Any]:
+    if isinstance(kind, values.Flag):
+        return {"is_flag": True, "default": None}
     if isinstance(kind, values.Number):
         bounded = Whole if kind.whole else Factor
         return {"type": bounded(kind.minimum, kind.maximum), "metavar": "N"}

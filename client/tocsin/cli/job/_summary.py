@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tocsin._specs.times import shown_duration, shown_instant
+from tocsin.cli._values import shown_pause
 from tocsin.schedule import Cron, Every, Schedule
 from tocsin.types import (
     After,
@@ -15,7 +16,7 @@ from tocsin.types import (
 def summary(job: Job) -> str:
     """What is said about a job in one line: its schedules and its next time."""
     if job.paused:
-        return "paused" + (f" ({job.pause_note})" if job.pause_note else "")
+        return shown_pause(job) + (f" ({job.pause_note})" if job.pause_note else "")
     if not job.schedules and job.after:
         return f"runs after {', '.join(shown_after(after) for after in job.after)}"
     if not job.schedules:
@@ -30,7 +31,7 @@ def summary(job: Job) -> str:
 
 def shown_next(job: Job) -> str:
     if job.paused:
-        return f"paused: {job.pause_note}" if job.pause_note else "paused"
+        return shown_pause(job) + (f": {job.pause_note}" if job.pause_note else "")
     if not job.finished:
         return shown_instant(job.next_fire_time)
     return "finished" + _still_active(job)

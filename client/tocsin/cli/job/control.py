@@ -1,4 +1,4 @@
-"""`tocsin job delete`, `pause`, `resume` and `trigger`."""
+"""`tocsin job delete` and `trigger`."""
 
 from __future__ import annotations
 
@@ -23,11 +23,7 @@ from tocsin.cli._options import (
 from tocsin.cli._runs import exit_code, print_run, wait_for
 from tocsin.cli._values import DURATION, INSTANT, usage_errors
 from tocsin.cli._workers import missing_worker
-from tocsin.cli.job._summary import (
-    summary,
-)
 from tocsin.types import (
-    Job,
     Run,
 )
 
@@ -73,46 +69,6 @@ def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
         return
     question = f"{names} would no longer be triggered; delete {name} anyway?"
     _output.confirm(question, refusal=f"{question} pass --yes to confirm")
-
-
-@click.command(short_help="Pause a job's schedule.")
-@click.argument("name", shell_complete=_complete.jobs)
-@click.option("--note", default="", help="Reason for the pause, shown with the job.")
-@global_options
-@pass_settings
-def pause(settings: Settings, /, *, name: str, note: str) -> None:
-    """Pause a job's schedule. Active runs continue, and manual triggers still work.
-
-    \b
-    Examples:
-      tocsin job pause hello --note 'ann: database upgrade until noon'
-    """
-    with settings.client() as client:
-        _show_change(settings, client.pause_job(name, note=note), "paused")
-
-
-@click.command(short_help="Resume a paused job.")
-@click.argument("name", shell_complete=_complete.jobs)
-@global_options
-@pass_settings
-def resume(settings: Settings, /, *, name: str) -> None:
-    """Resume a paused job. Its misfire policy applies to occurrences missed while paused.
-
-    \b
-    Examples:
-      tocsin job resume hello
-    """
-    with settings.client() as client:
-        _show_change(settings, client.resume_job(name), "resumed")
-
-
-def _show_change(settings: Settings, job: Job, verb: str) -> None:
-    _output.show_object(
-        settings,
-        lambda: as_json(job),
-        name=job.name,
-        text=lambda: click.echo(f"{verb} {job.name}: {summary(job)}"),
-    )
 
 
 @click.command(short_help="Run a job now or later.")

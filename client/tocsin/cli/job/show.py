@@ -179,6 +179,12 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("jitter", shown_duration(job.jitter)),
             *_limit_fields(job),
             *_watch_fields(job),
+            *([("finish within", shown_duration(job.finish_within))] if job.finish_within else []),
+            *(
+                [("pause after", f"{count} failed in a row")]
+                if (count := job.pause_after_failures)
+                else []
+            ),
             ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
             ("labels", _shown_labels(job)),

@@ -11,6 +11,7 @@ import hashlib
 
 from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, new_run
 from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import holds, overdue
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -95,8 +96,11 @@ def start(state: State, ended: Run) -> None:
             upstream=ended.name,
         )
         run = new_run(job, run_name(name, ended), origin)
-        if run.name not in state.runs:
-            put_run(state, run)
+        if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
+            continue
+        put_run(state, run)
+        if job.template.finish_within_ms:
+            overdue.watch(state, run)
 
 
 def _holds(after: After, ended: Run) -> bool:

@@ -43,8 +43,10 @@ from tocsin_node.core.rules import (
     capacity,
     checks,
     dependants,
+    holds,
     notifications,
     occurrences,
+    overdue,
     runs,
     zones,
 )
@@ -54,6 +56,7 @@ from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 CREATED, CHANGED, UNCHANGED = "+", "~", "="  # what became of a job of a batch, unless refused
+CREATED_PAUSED = "created paused"  # the note of such a pause
 DELETED = "its job was deleted"
 DELETED_RUNS_MAX = 100  # that the entry of a deletion cancels; the leader goes on with the others
 
@@ -84,6 +87,9 @@ def create_job(state: State, command: CreateJob) -> Result:
         payload=command.spec.payload,
         watch=alerts.begun(command.spec, now_ms=state.time_ms),
     )
+    if command.spec.start_paused:
+        job = replace(job, paused=True, pause_note=CREATED_PAUSED)
+        holds.set_pause(state, job.name, hold=True)
     put_job(state, job)
     if command.decisions:
         begin_ledger(state, job.name, _first_decided_ms(command) - 1)
@@ -215,6 +221,8 @@ def delete_job(state: State, command: DeleteJob) -> Result:
     job = state.jobs[command.name]
     names = list(itertools.islice(_unfinished(state, job), DELETED_RUNS_MAX))
     put_job(state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms))
+    state.pauses.pop(job.name, None)
+    state.deadlines.pop(job.name, None)
     for name in names:
         runs.cancel(state, state.runs[name], DELETED)
     runs.drop_if_gone(state, job.name)
@@ -256,6 +264,7 @@ def pause_job(state: State, command: PauseJob) -> Result:
         return stale
     job = occurrences.decide_all(state, job, command.decisions)
     job = replace(job, paused=True, pause_note=command.note)
+    holds.set_pause(state, job.name, hold=command.hold, until_ms=command.until_ms)
     job = _begin_version(state, job, command.plan)
     checks.remember(state, command.request, command.name)
     return Applied(job)
@@ -271,6 +280,10 @@ def resume_job(state: State, command: ResumeJob) -> Result:
         return checks.no_job(command.name)
     if (stale := _stale_plan(state, job, command)) is not None:
         return stale
+    pause = state.pauses.get(job.name)
+    if command.until_ms and (pause is None or pause.until_ms != command.until_ms):
+        return checks.stale(job)
+    state.pauses.pop(job.name, None)
     job = occurrences.decide_all(state, job, command.decisions)
     job = _begin_version(state, replace(job, paused=False, pause_note=""), command.plan)
     checks.remember(state, command.request, command.name)
@@ -370,6 +383,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         begins = origin, first_stage(origin)
     run = new_run(job, name, *begins)
     put_run(state, run)
+    if job.template.finish_within_ms:
+        overdue.watch(state, run)
     checks.remember(state, command.request, name)
     return Applied(run)
 

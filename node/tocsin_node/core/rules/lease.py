@@ -23,7 +23,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import limits
+from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
@@ -55,6 +55,8 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
         return Rejected(Reason.NOT_READY, f"run {run.name} is {run.state}")
     if state.tombstones and run.job in state.tombstones:
         return Rejected(Reason.NOT_READY, f"the job of run {run.name} was deleted")
+    if state.pauses and holds.is_held(state, run):
+        return Rejected(Reason.BLOCKED, f"run {run.name} waits: {holds.reason(state, run.job)}")
     if stage.ready_time_ms > now_ms:
         return Rejected(Reason.NOT_DUE, f"run {run.name} may start at {run.ready_time_ms} ms")
     if run.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
@@ -76,7 +78,10 @@ def excluded_by(state: State, run: Run) -> str | None:
         return None  # an active run that allows no overlap is always the only one
     for name in active:
         if name != run.name:
-            return None if overlaps and may_overlap(state, state.runs[name]) else name
+            if overlaps and may_overlap(state, state.runs[name]):
+                return None
+            passes = state.pauses and holds.can_pass(state, state.run_indexes[run.job], run)
+            return None if passes else name
     return None
 
 

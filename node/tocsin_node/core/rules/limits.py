@@ -136,7 +136,8 @@ def words(scope: Scope) -> str:
 
 def shut_words(gate: ScopeLimits) -> str:
     note = f" ({gate.note})" if gate.note else ""
-    return f"{words((gate.kind, gate.name))} is paused{note}"
+    until = f" until {utc_text(gate.until_ms)}" if gate.until_ms else ""
+    return f"{words((gate.kind, gate.name))} is paused{until}{note}"
 
 
 def _shut(gate: ScopeLimits, run: Run, *, now_ms: int) -> Rejected | None:
@@ -193,8 +194,10 @@ def pause_gate(state: State, command: PauseGate) -> Result:
     if (refused := cannot_set_gate(state, command)) is not None:
         return refused
     gate = state.gates.get(scope) or ScopeLimits(command.kind, command.name, state.index)
-    note = command.note if command.paused else ""
-    gate = replace(gate, version=state.index, paused=command.paused, note=note)
+    if not command.paused and command.until_ms not in (0, gate.until_ms):
+        return Rejected(Reason.STALE_PLAN, f"the pause of {words(scope)} was changed concurrently")
+    note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
+    gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
     state.put_gate(gate)
     checks.remember(state, command.request, command.name)
     return Applied(gate)

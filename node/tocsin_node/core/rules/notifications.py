@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from tocsin_node.core import shares
 from tocsin_node.core.model import (
+    DEFAULT_EVENTS,
+    OPT_IN_EVENTS,
     AttemptOutcome,
     Cause,
     Dropped,
@@ -20,6 +22,7 @@ from tocsin_node.core.model import (
     EventKind,
     Job,
     JobSpec,
+    Notify,
     Origin,
     Run,
     RunState,
@@ -93,6 +96,17 @@ def alert_cleared(state: State, run: Run) -> None:
     _tell(state, EventKind.ALERT_CLEARED, run)
 
 
+def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -> None:
+    """Raises an event that is described by a message instead of an attempt."""
+    if state.subscriptions:
+        when = state.index, state.time_ms
+        _make(state, Event(kind, job.name, job.uid, run, *when, error_message=message))
+
+
+def _receives(notify: Notify, kind: EventKind) -> bool:
+    return kind in notify.events or (kind in OPT_IN_EVENTS and notify.events == DEFAULT_EVENTS)
+
+
 def _has_room(state: State, name: str, event: Event) -> bool:
     """Whether a subscription may get one more run.
 
@@ -155,7 +169,7 @@ def _make(state: State, event: Event) -> None:
         job = state.jobs[name]
         notify = job.template.notify
         assert notify is not None, f"{name} is among the subscriptions and is none"
-        if event.kind not in notify.events or job.paused:
+        if not _receives(notify, event.kind) or job.paused:
             continue
         if not _has_room(state, name, event):
             before = state.dropped_events.get(name)

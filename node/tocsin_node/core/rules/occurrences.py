@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, capacity, checks, runs
+from tocsin_node.core.rules import bulk, calendars, capacity, checks, overdue, runs
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex, added
@@ -206,6 +206,8 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
             state.changed_runs[name] = run
             own.runs = added(own.runs, name) if own.runs else (name,)
             enter_pending(state, own, run)
+            if spec.finish_within_ms:
+                overdue.watch(state, run)
     return _covered_count(decision) if prepared.behind else 1
 
 
@@ -291,7 +293,15 @@ def beginning(state: State, decision: Decision, occurrence_ms: int) -> tuple[Ori
 def _record_behind(
     state: State, job: Job, decision: Decision, outcome: Outcome, *, run: str = "", reason: str = ""
 ) -> None:
-    """Writes what is before the occurrence: as it says, but for what a calendar excludes."""
+    """Records the times before the occurrence, and sets the finish deadline of a skipped one.
+
+    Times that a calendar excludes are recorded as such, and the others with the given outcome.
+    """
+    if job.template.finish_within_ms and reason:
+        # A misfire leaves the occurrence itself to run.
+        own_ms = 0 if outcome is Outcome.MISSED else decision.occurrence_ms or 0
+        if first_ms := _covers_from_ms(decision, own_ms):
+            overdue.skipped(state, job, first_ms, reason)
     if decision.behind_count:
         record_range(
             state,

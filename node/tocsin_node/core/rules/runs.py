@@ -42,7 +42,17 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import alerts, capacity, checks, dependants, limits, notifications
+from tocsin_node.core.rules import (
+    alerts,
+    brakes,
+    capacity,
+    checks,
+    dependants,
+    holds,
+    limits,
+    notifications,
+    overdue,
+)
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.core.store.history import rewrite_ranges
@@ -104,6 +114,8 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if refusal is not None:
             results.append(refusal)
             continue
+        if own.active and state.pauses:
+            holds.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             _close_ranges(state, run)
         if run.stage is not before or spec.lease_duration_ms != duration_ms:
@@ -264,6 +276,7 @@ def lapse(state: State, command: Lapse) -> Result:
                 kept, outcome=Outcome.SKIPPED, run="", reason=DEADLINE, index=state.index
             ),
         )
+    overdue.lapsed(state, run, DEADLINE)
     run = leases.finish(
         run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=LAPSED
     )
@@ -503,6 +516,8 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
         notifications.run_ended(state, run, streak)
     if own.watched:
         alerts.set_back(state, run)
+        overdue.run_ended(state, run)
+        brakes.run_ended(state, run, streak)
     if len(own.done) + len(own.failed) > (run.template.keep_runs or state.limits.runs_per_job):
         retain(state, own)
     if state.tombstones and run.job in state.tombstones:

@@ -35,7 +35,7 @@ def put_job(state: State, job: Job) -> None:
             keep_version(state, before)
         state.jobs[job.name] = job
         if (own := state.run_indexes.get(job.name)) is not None:
-            own.max_held, own.watched = job.template.max_concurrent_runs, job.watch is not None
+            own.max_held, own.watched = job.template.max_concurrent_runs, job.is_watched
         if changed or moved:
             state.due.add(job)
         if changed:

@@ -34,7 +34,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     name: str
     namespace: LeaseCounter
     max_held: int  # `max_concurrent_runs` of the job's current definition
-    watched: bool  # the job has a dead-man's switch
+    watched: bool  # `Job.is_watched`
     ledger: Ledger | None = None  # replicated, unlike the rest; here it needs no table of its own
     runs: Names = ()  # all, in order of creation
     pending: Names = ()

@@ -21,10 +21,12 @@ from tocsin_node.core.model import (
     CalendarSpec,
     Dropped,
     Fence,
+    FinishDeadline,
     Job,
     JobSpec,
     Limits,
     Origin,
+    Pause,
     Restored,
     Run,
     RunProgress,
@@ -48,6 +50,7 @@ from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
+from tocsin_node.core.store.timers import Timers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
@@ -119,6 +122,7 @@ class State:
         "changed_wide",
         "changed_zones",
         "counters",
+        "deadlines",
         "dependants",
         "dropped_events",
         "due",
@@ -143,6 +147,7 @@ class State:
         "limits",
         "loaded_templates",
         "namespace_leases",
+        "pauses",
         "pending",
         "queue_leases",
         "requests",
@@ -159,6 +164,7 @@ class State:
         "term",
         "terms",
         "time_ms",
+        "timers",
         "tombstones",
         "tzdata",
         "usage",
@@ -191,6 +197,8 @@ class State:
         self.fences = Fences()
         self.access = Access()
         self.gates: dict[Scope, ScopeLimits] = {}
+        self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
+        self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
         self.wide: dict[int, BulkOperation] = {}  # by id, those that go on and the last that ended
@@ -228,6 +236,7 @@ class State:
         self.failed: dict[str, Names] = {}  # dead letters, by job, of those that have any
         self.failed_count = 0
         self.alerts = Alerts(self.jobs)
+        self.timers = Timers(self.pauses, self.deadlines, self.gates)
         self.tombstones: OrderedSet = {}  # deleted jobs of which a run has not ended
         self.dependants: dict[str, OrderedSet] = {}  # jobs that run after one, by its name
         self.subscriptions: dict[str, OrderedSet] = {}  # by the job, or the namespace, they watch
@@ -349,7 +358,7 @@ class State:
         if own is None:
             namespace = self.namespace_leases[name.partition("/")[0]]
             namespace.references += 1
-            most, watched = job.template.max_concurrent_runs, job.watch is not None
+            most, watched = job.template.max_concurrent_runs, job.is_watched
             own = self.run_indexes[name] = RunIndex(name, namespace, most, watched)
         return own
 
@@ -361,10 +370,19 @@ class State:
         self.dropped_events[dropped.job] = dropped
         self.changed_jobs[dropped.job] = self.jobs.get(dropped.job)
 
+    def put_pause(self, pause: Pause) -> None:
+        self.pauses[pause.job] = pause
+        self.timers.add(pause)
+
+    def put_deadline(self, deadline: FinishDeadline) -> None:
+        self.deadlines[deadline.name] = deadline
+        self.timers.add(deadline)
+
     def put_gate(self, gate: ScopeLimits) -> None:
         self.gates[gate.kind, gate.name] = gate
         self.counters[gate.kind][gate.name].gate = gate
         self.changed_gates[gate.kind, gate.name] = None
+        self.timers.add(gate)
 
     def drop_gate(self, scope: Scope) -> None:
         del self.gates[scope]

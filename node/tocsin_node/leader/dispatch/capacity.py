@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
 from tocsin_node.core.model import JobSpec, Overlap, Scope, ScopeKind
+from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules import limits
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
 
@@ -63,11 +63,13 @@ class Capacity:
             yield scope
 
     def blocker(self, ticket: Ticket) -> Scope | None:
-        """The job, concurrency key or missing queue grant that blocks a run now, if any."""
+        """The job, hold, concurrency key or missing queue grant that blocks a run now, if any."""
         state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
         assert own is not None, "only a run that exists can be blocked"
         if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
+        if state.pauses and holds.is_held(state, state.runs[ticket.run]):
+            return hold_scope(job)
         if job in self._granting and (
             spec.overlap is not _ALLOW or (JOB, job) not in self._reserved
         ):
@@ -124,3 +126,8 @@ class Capacity:
 
 def key_scope(namespace: str, spec: JobSpec) -> Scope:
     return _KEY, f"{namespace}/{spec.concurrency_key}"
+
+
+def hold_scope(job: str) -> Scope:
+    """Where the held runs of a job wait, apart from its triggered runs. It has no limit."""
+    return QUEUE, f"{job}/hold"

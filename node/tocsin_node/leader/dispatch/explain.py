@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from tocsin_node.core.model import JobSpec, Run, RunState
+from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules import limits
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Session
@@ -17,6 +17,8 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     """The reason that any node can give for a waiting run; "" if only the leader knows."""
     if state.jobs[run.job].deleted:
         return "its job was deleted, and it is about to be cancelled"
+    if holds.is_held(state, run):
+        return holds.reason(state, run.job)
     if run.ready_time_ms > now_ms:
         if run.state is RunState.RETRY_WAIT:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"

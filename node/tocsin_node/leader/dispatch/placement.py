@@ -13,7 +13,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.leader.dispatch.capacity import JOB, Capacity, key_scope
+from tocsin_node.leader.dispatch.capacity import JOB, Capacity, hold_scope, key_scope
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,
     DELAYED,
@@ -173,6 +173,7 @@ class Placement:
         for name in changes.edited if self._blocked else ():
             if (job := changes.state.jobs.get(name)) is not None:
                 self._free(name, job.template)
+            self._recheck((hold_scope(name),))
 
     def read_caps(self, namespaces: Iterable[str]) -> None:
         """Follows the priority caps of namespaces, also for runs that already wait."""

@@ -32,6 +32,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs import _pauses
 from tocsin_node.service.jobs._history import audit_page, explanation, local_time
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.stalls.service import Stalls
@@ -91,6 +92,10 @@ class JobReads(ServiceBase):
         proto = self._stalls.diagnosis(context.caller).show(job)
         reasons = self._oldest_waits_for(name), *capacity.job_notes(self._replica.state, job)
         proto.waits_for = "; ".join(filter(None, reasons))
+        if job.paused:
+            state, now_ms = self._replica.state, self._replica.clock.now_ms()
+            proto.held_run_count = _pauses.held_count(state, name, now_ms)
+            proto.catchup_count = _pauses.catchup_count(state, job, now_ms)
         dependants = self._replica.state.dependants.get(name, ())
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
         return job_pb2.GetJobResponse(job=proto, dependants=after)

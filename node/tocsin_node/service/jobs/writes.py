@@ -16,12 +16,13 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
-from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
+from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules import dependants
+from tocsin_node.core.rules import checks, dependants
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
@@ -33,7 +34,7 @@ from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.jobs import _apply
+from tocsin_node.service.jobs import _apply, _pauses
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.stalls.service import Stalls
@@ -242,48 +243,63 @@ class JobWrites(ServiceBase):
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
         note = admission.note(request.note, "note", faults)
-        key = self._key(context, "PauseJob", request.request_id, faults, name, note)
+        until_ms = pause_end_ms(request, faults)
+        options = (request.hold, until_ms) if request.hold or until_ms else ()
+        key = self._key(context, "PauseJob", request.request_id, faults, name, note, *options)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
-            repeated = self._repeated(key) is not None
-            job = require_job(self._replica.state, name)
-            if job.paused and (note in ("", job.pause_note) or repeated):
+            state, repeated = self._replica.state, self._repeated(key) is not None
+            job = require_job(state, name)
+            if repeated:
                 return Known(job)
-            if job.paused:
-                # The mark stands still: what the pause has passed over is decided on resuming.
-                plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-                return commands.PauseJob(
-                    key, name, job.uid, job.version, job.mark_time_ms, note, (), plan
-                )
-            calendars = self._replica.state.calendars_of(job.spec)
-            decisions, plan = planner.settle(job, self._planning_ms(job.spec), calendars)
-            return commands.PauseJob(
-                key, name, job.uid, job.version, job.mark_time_ms, note, decisions, plan
-            )
+            check_pause_end(until_ms, self._replica.clock.now_ms())
+            seen = job.uid, job.version, job.mark_time_ms
+            if not job.paused:
+                calendars = state.calendars_of(job.spec)
+                settled = planner.settle(job, self._planning_ms(job.spec), calendars)
+                return commands.PauseJob(key, name, *seen, note, *settled, request.hold, until_ms)
+            pause, kept = state.pauses.get(name) or Pause(name), note or job.pause_note
+            adds_hold = request.hold and not pause.hold_index
+            if (kept, until_ms) == (job.pause_note, pause.until_ms) and not adds_hold:
+                return Known(job)
+            # The mark stands still: what the pause has passed over is decided on resuming.
+            plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
+            return commands.PauseJob(key, name, *seen, kept, (), plan, request.hold, until_ms)
 
         job = await self._change(decide, context, name=name)
-        return job_pb2.PauseJobResponse(job=self._shown(job, name))
+        shown = self._shown(job, name)
+        shown.held_run_count = _pauses.held_count(
+            self._replica.state, name, self._replica.clock.now_ms()
+        )
+        return job_pb2.PauseJobResponse(job=shown)
 
     async def ResumeJob(  # noqa: N802
         self, request: job_pb2.ResumeJobRequest, context: CallContext
     ) -> job_pb2.ResumeJobResponse:
         faults = Violations()
         name = admission.job_name(request.name, "name", faults)
-        key = self._key(context, "ResumeJob", request.request_id, faults, name)
+        options = ("skip",) if request.skip else ()
+        key = self._key(context, "ResumeJob", request.request_id, faults, name, *options)
         faults.refuse_if_any()
 
         def decide() -> Command | Known:
-            self._repeated(key)
+            repeated = self._repeated(key) is not None
             job = require_job(self._replica.state, name)
-            if not job.paused:
+            if repeated or not job.paused:
                 return Known(job)
             calendars = self._replica.state.calendars_of(job.spec)
-            decisions, plan = planner.resume(job, self._planning_ms(job.spec), calendars)
+            planned = planner.settle if request.skip else planner.resume
+            decisions, plan = planned(job, self._planning_ms(job.spec), calendars)
             return commands.ResumeJob(
                 key, name, job.uid, job.version, job.mark_time_ms, decisions, plan
             )
 
+        if request.skip:
+            await self._fresh(False, context)
+            # An expired request must be rejected before it cancels anything.
+            if checks.known_request(self._replica.state, key, {}, name) is None:
+                await _pauses.drop_held(self._replica, name, key, timeout=context.timeout_s())
         job = await self._change(decide, context, name=name)
         return job_pb2.ResumeJobResponse(job=self._shown(job, name))
 

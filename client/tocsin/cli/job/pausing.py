@@ -1,0 +1,144 @@
+"""`tocsin job pause` and `resume`, which also print what still runs or starts now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+
+import click
+
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._values import until_option
+from tocsin.cli.job._summary import summary
+from tocsin.types import After, Job
+
+_names = click.argument(
+    "names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs
+)
+
+
+@click.command(short_help="Pause jobs.")
+@_names
+@click.option(
+    "--hold",
+    is_flag=True,
+    help="Also keep waiting runs, retries and runs created by --after from starting.",
+)
+@until_option
+@click.option("--note", default="", help="Reason for the pause, shown with the job.")
+@global_options
+@pass_settings
+def pause(
+    settings: Settings, /, *, names: Sequence[str], hold: bool, until: datetime | None, note: str
+) -> None:
+    """Pause the schedules of jobs, in the order given, stopping at the first error.
+
+    Running attempts continue, and manual triggers still work.
+
+    \b
+    Examples:
+      tocsin job pause hello --note 'ann: database upgrade'
+      tocsin job pause extract load --hold --until +2h
+    """
+    with settings.client() as client:
+
+        def change(name: str) -> tuple[Job, list[str]]:
+            job = client.pause_job(name, note=note, hold=hold, until=until)
+            return job, list(_after_pause(job))
+
+        _change_each(settings, names, "paused", change)
+
+
+@click.command(short_help="Resume paused jobs.")
+@_names
+@click.option(
+    "--skip", is_flag=True, help="Skip what came due during the pause, and cancel held runs."
+)
+@global_options
+@pass_settings
+def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
+    """Resume jobs, in the order given, stopping at the first error.
+
+    Held runs start, and the misfire policy applies to the occurrences that came due during the
+    pause.
+
+    \b
+    Examples:
+      tocsin job resume hello
+      tocsin job resume extract load --skip
+    """
+    with settings.client() as client:
+
+        def change(name: str) -> tuple[Job, list[str]]:
+            before = client.get_job(name)
+            return client.resume_job(name, skip=skip), list(_after_resume(before, skip=skip))
+
+        _change_each(settings, names, "resumed", change)
+
+
+def _change_each(
+    settings: Settings,
+    names: Sequence[str],
+    verb: str,
+    change: Callable[[str], tuple[Job, list[str]]],
+) -> None:
+    """Prints each job as it is changed. In JSON and YAML, several jobs are one list."""
+    as_list = len(names) > 1 and settings.output in ("json", "yaml")
+    changed: list[Job] = []
+    try:
+        for name in names:
+            job, notes = change(name)
+            changed.append(job)
+            if not as_list:
+                _show(settings, job, verb)
+            for note in notes:
+                _output.note(f"{job.name}: {note}")
+    finally:
+        if as_list and changed:
+            _output.show_list(
+                settings, changed, (), to_json=as_json, name=lambda job: job.name, empty=""
+            )
+
+
+def _show(settings: Settings, job: Job, verb: str) -> None:
+    _output.show_object(
+        settings,
+        lambda: as_json(job),
+        name=job.name,
+        text=lambda: click.echo(f"{verb} {job.name}: {summary(job)}"),
+    )
+
+
+def _after_pause(job: Job) -> Iterator[str]:
+    if job.held:
+        if job.held_run_count:
+            yield f"holding {_counted(job.held_run_count, 'waiting run')}"
+        if others := job.active_run_count - job.held_run_count:
+            yield f"{_counted(others, 'other run')} not finished; running attempts continue"
+        return
+    continuing = []
+    if job.active_run_count:
+        continuing.append(f"{_counted(job.active_run_count, 'unfinished run')}, with retries")
+    if job.after:
+        upstream = ", ".join(each.job if isinstance(each, After) else each for each in job.after)
+        continuing.append(f"new runs after {upstream}")
+    if continuing:
+        yield f"will still run: {'; '.join(continuing)}. Add --hold to keep them from starting."
+
+
+def _after_resume(before: Job, *, skip: bool) -> Iterator[str]:
+    parts = []
+    if before.held_run_count:
+        parts.append(_counted(before.held_run_count, "held run"))
+    if before.catchup_count:
+        parts.append(f"{_counted(before.catchup_count, 'occurrence')} from the pause")
+    if parts:
+        yield f"{'skipped' if skip else 'starting now'}: {' and '.join(parts)}"
+    elif not before.paused:
+        yield "was not paused"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

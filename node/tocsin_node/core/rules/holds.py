@@ -1,0 +1,103 @@
+"""A pause that holds: which runs it keeps from starting, and how a trigger passes them.
+
+`state.pauses` has a record only for a pause that holds or ends by itself. Callers test that it is
+not empty first, so other clusters pay nothing more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+
+from msgspec.structs import replace
+
+from tocsin_node.core.job_traits import same_execution
+from tocsin_node.core.model import Cause, Job, Overlap, Pause, Run, RunState, changed, utc_text
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+HELD_MAX = 100  # waiting runs of a held job, from which the newest covers further ones
+
+
+def is_holding(state: State, job: str) -> bool:
+    pause = state.pauses.get(job)
+    return pause is not None and pause.hold_index > 0
+
+
+def is_held(state: State, run: Run) -> bool:
+    """Whether its job's pause keeps a run from starting. One triggered since then is exempt."""
+    pause = state.pauses.get(run.job)
+    if pause is None or not pause.hold_index:
+        return False
+    return run.origin.cause is not Cause.TRIGGER or run.origin.create_index < pause.hold_index
+
+
+def held_runs(state: State, job: str) -> Iterator[Run]:
+    """The waiting runs that a job's pause holds, in no defined order."""
+    if is_holding(state, job):
+        for name in chain(state.pending.get(job, ()), state.active.get(job, ())):
+            run = state.runs[name]
+            if run.lease is None and is_held(state, run):
+                yield run
+
+
+def reason(state: State, job: str) -> str:
+    """Why the held runs of a job wait, for people."""
+    note, until_ms = state.jobs[job].pause_note, state.pauses[job].until_ms
+    end = f"until {utc_text(until_ms)}" if until_ms else "until it is resumed"
+    return f"held: job {job} is paused {end}" + (f" ({note})" if note else "")
+
+
+def set_pause(state: State, job: str, *, hold: bool, until_ms: int = 0) -> None:
+    """Stores the options of a pause. Only a resume ends a hold."""
+    pause = replace(state.pauses.get(job) or Pause(job), until_ms=until_ms)
+    if hold and not pause.hold_index:
+        pause = replace(pause, hold_index=state.index)
+    if pause.hold_index or until_ms:
+        state.put_pause(pause)
+    else:
+        state.pauses.pop(job, None)
+
+
+def can_pass(state: State, own: RunIndex, run: Run) -> bool:
+    """Whether all active runs of a job are held retries, which a triggered run may pass."""
+    if own.held or len(own.active) > HELD_MAX or not is_holding(state, run.job):
+        return False
+    return not is_held(state, run) and all(is_held(state, state.runs[name]) for name in own.active)
+
+
+def make_way(state: State, own: RunIndex, run: Run) -> None:
+    """Moves the retries that a run is about to pass to PENDING, with their attempts unchanged.
+
+    An active run that allows no overlap must be the only active run of its job.
+    """
+    if can_pass(state, own, run):
+        for name in sorted(own.active):
+            other = state.runs[name]
+            if not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
+                put_run(state, changed(other, state=RunState.PENDING, revision=state.index))
+
+
+def cover(state: State, job: Job, new: Run) -> bool:
+    """Lets the newest held run stand for a new dependent run, if the job holds enough already.
+
+    The covering run takes over the newer upstream run. If this returns False, the caller must
+    store `new`.
+    """
+    if not is_holding(state, job.name):
+        return False
+    pause, own = state.pauses[job.name], state.index_of(job)
+    newest = state.runs.get(pause.newest)
+    if (
+        len(own.pending) + len(own.active) - own.held < HELD_MAX
+        or newest is None
+        or newest.state is not RunState.PENDING
+        or not same_execution(state.spec_of(newest), job.spec)
+    ):
+        state.pauses[job.name] = replace(pause, newest=new.name)
+        return False
+    count = max(newest.covers_count, 1) + 1
+    origin = replace(newest.origin, upstream=new.upstream, covers_count=count)
+    put_run(state, changed(replace(newest, origin=origin), revision=state.index))
+    return True

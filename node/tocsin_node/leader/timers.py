@@ -1,0 +1,98 @@
+"""Ends the pauses whose time is up, and raises the events of `finish_within`.
+
+Everything follows from the replicated state, so a new leader continues where the last one stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from tocsin_node.core.command import Command, PauseGate, RaiseOverdue, RequestKey, ResumeJob
+from tocsin_node.core.model import FinishDeadline, Pause, ScopeLimits
+from tocsin_node.core.result import Applied
+from tocsin_node.core.store.timers import Timed
+from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
+from tocsin_node.planning import planner
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+BATCH_MAX = 100
+_NO_REQUEST = RequestKey("", b"")
+
+log = logging.getLogger(__name__)
+
+
+class TimerLoop(LeaderLoop):
+    """Acts on `state.timers` while its node leads."""
+
+    def __init__(self, replica: Replica, *, may_plan_zones: Callable[[], bool]) -> None:
+        super().__init__("timers")
+        self._replica = replica
+        self._may_plan_zones = may_plan_zones
+        self._next_ms: int | None = None  # what the loop sleeps towards
+        self._stuck = 0  # due records that the last pass could not act on
+        replica.subscribe(self._on_changes)
+
+    def _on_changes(self, changes: Changes) -> None:
+        if self._loop is not None and changes.state.timers.next_ms() != self._next_ms:
+            self._wake.set()
+
+    async def _pass(self) -> None:
+        clock, timers = self._replica.clock, self._replica.state.timers
+        time_slice = TimeSlice(clock)
+        # Records that are stuck stay first in the heap, and must not hide the others.
+        due = timers.due(clock.now_ms(), BATCH_MAX + self._stuck) if clock.is_known else []
+        batch: list[tuple[Timed, Command]] = []
+        for record in due:
+            if (command := self._command(record)) is not None:
+                batch.append((record, command))
+            await time_slice.pause_if_expired()
+        self._stuck = len(due) - len(batch)
+        if batch:
+            results = await self._replica.execute_many([each for _, each in batch], reserved=True)
+            for (record, command), result in zip(batch, results, strict=True):
+                if isinstance(result, Applied):
+                    _log(record, command, result)
+            if not any(isinstance(result, Applied) for result in results):
+                await asyncio.sleep(RETRY_MS / 1_000)
+            return
+        self._next_ms = timers.next_ms()
+        if self._next_ms is None:
+            await self._wake.wait(None)
+        elif self._stuck or not clock.is_known:
+            await self._wake.wait(SLEEP_MS_MAX)
+        else:
+            await self._wake.wait(min(self._next_ms - clock.now_ms(), SLEEP_MS_MAX))
+
+    def _command(self, record: Timed) -> Command | None:
+        if isinstance(record, FinishDeadline):
+            return RaiseOverdue(record.name)
+        if isinstance(record, ScopeLimits):
+            return PauseGate(_NO_REQUEST, record.kind, record.name, False, "", record.until_ms)
+        try:
+            return self._resume(record)
+        except Exception:
+            log.exception("cannot plan job %s, so its pause continues", record.job)
+            return None
+
+    def _resume(self, pause: Pause) -> Command | None:
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        job = state.job(pause.job)
+        if job is None or (planner.needs_zones(job.template) and not self._may_plan_zones()):
+            return None
+        if state.wide_active and (step := planner.replan(state, job, now_ms)) is not None:
+            return step
+        decisions, plan = planner.resume(job, now_ms, state.calendars_of(job.template))
+        seen = job.name, job.uid, job.version, job.mark_time_ms
+        return ResumeJob(_NO_REQUEST, *seen, decisions, plan, pause.until_ms)
+
+
+def _log(record: Timed, command: Command, result: Applied) -> None:
+    if isinstance(command, ResumeJob):
+        log.info("the pause of job %s has ended", command.name)
+    elif isinstance(command, PauseGate):
+        log.info("the pause of %s %s has ended", command.kind, command.name)
+    elif isinstance(record, FinishDeadline) and result.value:
+        log.warning("overdue: job %s: %s", record.job, result.value)

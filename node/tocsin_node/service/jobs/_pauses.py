@@ -1,0 +1,66 @@
+"""Counts what resuming a job would start, and cancels it for `resume --skip`."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import CancelRuns, RequestKey
+from tocsin_node.core.model import Job, Run
+from tocsin_node.core.rules import fanout, holds
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import planner
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+COUNTED_MAX = 2_000  # held runs
+CANCELLED_AT_ONCE = 100
+SKIPPED = "skipped when its job was resumed"
+
+
+def held_count(state: State, job: str, now_ms: int) -> int:
+    """How many held runs a resume would release, up to `COUNTED_MAX`."""
+    held = islice(holds.held_runs(state, job), COUNTED_MAX)
+    return sum(not _is_for_later(run, now_ms) for run in held)
+
+
+def catchup_count(state: State, job: Job, now_ms: int) -> int:
+    """How many occurrences of a paused job a resume would make due now."""
+    if not job.paused or job.name in state.alerts.unplannable:
+        return 0
+    decisions, _ = planner.resume(job, now_ms, state.calendars_of(job.template))
+    deadline_ms = job.template.start_deadline_ms
+    return sum(
+        each.occurrence_ms is not None
+        and (deadline_ms is None or now_ms <= each.due_time_ms + deadline_ms)
+        for each in decisions
+    )
+
+
+async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: float) -> None:
+    """Cancels the held runs of a job in bounded entries. A repeat continues with the rest."""
+    state, time_slice = replica.state, TimeSlice(replica.clock)
+    if not holds.is_holding(state, job):
+        return
+    anonymous = replace(key, id="")  # the resume itself uses the request id
+    names = [*state.pending.get(job, ()), *state.active.get(job, ())]
+    for start in range(0, len(names), CANCELLED_AT_ONCE):
+        left = names[start : start + CANCELLED_AT_ONCE]
+        while left := [name for name in left if _is_dropped(replica, name)]:
+            part = fanout.cancellable(replica.state, left)
+            await replica.execute(CancelRuns(anonymous, part, SKIPPED), timeout=timeout)
+            del left[: len(part)]
+        await time_slice.pause_if_expired()
+
+
+def _is_dropped(replica: Replica, name: str) -> bool:
+    state = replica.state
+    if name not in state.waiting:
+        return False
+    run = state.runs[name]
+    return holds.is_held(state, run) and not _is_for_later(run, replica.clock.now_ms())
+
+
+def _is_for_later(run: Run, now_ms: int) -> bool:
+    return run.origin.is_deferred and run.due_time_ms > now_ms

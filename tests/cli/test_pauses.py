@@ -1,0 +1,189 @@
+"""Pausing and resuming from the command line, on an in-process cluster."""
+
+import json
+from datetime import timedelta
+
+import pytest
+from click.testing import CliRunner
+
+from tocsin import Context, Cron, Job, Notify, RetryPolicy, Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.errors import InvalidArgument
+from tocsin.testing import Cluster
+from tocsin.types import EventKind
+
+
+class Team:
+    """A cluster with a worker. `started` lists the jobs of its attempts."""
+
+    def __init__(self, cluster):
+        self.cluster, self.client = cluster, cluster.client
+        self.started, self.events, self.failing = [], [], set()
+
+    def work(self, ctx: Context):
+        if ctx.event:
+            self.events.append(ctx.event)
+            return
+        self.started.append(name := ctx.job.removeprefix("default/"))
+        if name in self.failing:
+            raise RuntimeError("broken")
+
+    def tocsin(self, line, stdin=None, exit_code=0):
+        settings = Settings(open_client=lambda _: self.cluster.sync_client())
+        result = CliRunner().invoke(cli, line.split(), obj=settings, input=stdin)
+        assert result.exit_code == exit_code, result.output
+        return result
+
+    async def create(self, name, **fields):
+        await self.client.apply_job(Job(name=name, handler="work", **fields))
+
+    async def run(self, name):
+        await self.client.trigger(name)
+        await self.cluster.advance(1)
+
+
+@pytest.fixture
+async def team():
+    async with Cluster.embedded(nodes=3, now="2027-01-01T06:00:00Z") as cluster:
+        team, worker = Team(cluster), Worker()
+        worker.add_handler("work", team.work)
+        await cluster.serve(worker)
+        yield team
+
+
+@pytest.mark.parametrize("skip", [False, True])
+async def test_a_plain_pause_warns_of_after_and_a_hold_stops_it(team, skip):
+    await team.create("fetch")
+    await team.create("write-db", after=["fetch"])
+    warning = team.tocsin("job pause write-db").stderr
+    assert "will still run: new runs after default/fetch. Add --hold" in warning
+    assert "paused and held" in team.tocsin("job pause write-db --hold --note ann").stdout
+    for name in "fetch", "fetch", "write-db":
+        await team.run(name)
+    await team.cluster.kill_leader()
+    await team.cluster.advance(60)
+    assert team.started == ["fetch", "fetch", "write-db"]
+    reason = (await team.client.get_job("write-db")).waits_for
+    assert reason == "held: job default/write-db is paused until it is resumed (ann)"
+    printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
+    assert f"{'skipped' if skip else 'starting now'}: 2 held runs" in printed
+    await team.cluster.advance(1)
+    assert team.started.count("write-db") == (1 if skip else 3)
+
+
+async def test_a_hold_stops_retries_but_not_a_trigger(team):
+    await team.create("a", retry_policy=RetryPolicy(max_attempts=3))
+    team.failing.add("a")
+    await team.run("a")
+    await team.run("a")
+    assert "2 unfinished runs, with retries" in team.tocsin("job pause a").stderr
+    assert "holding 2 waiting runs" in team.tocsin("job pause a --hold").stderr
+    await team.cluster.advance("1h")
+    team.failing.clear()
+    assert len(team.started) == 1
+    await team.run("a")
+    assert len(team.started) == 2
+    team.tocsin("job resume a")
+    await team.cluster.advance(1)
+    assert [run.state for run in await team.cluster.runs("a")] == ["SUCCEEDED"] * 3
+
+
+async def test_resume_says_that_a_missed_run_starts_now_and_skip_drops_it(team):
+    for name in "ab":
+        await team.create(name, schedules=[Cron("0 7 * * *")])
+    paused = json.loads(team.tocsin("job pause a b -o json").stdout)
+    assert [job["paused"] for job in paused] == [True, True]
+    await team.cluster.advance("3h")
+    assert "starting now: 1 occurrence from the pause" in team.tocsin("job resume a").stderr
+    assert "skipped: 1 occurrence from the pause" in team.tocsin("job resume b --skip").stderr
+    await team.cluster.advance(1)
+    assert team.started == ["a"]
+    (skipped,) = await team.client.list_occurrences("b")
+    assert (skipped.outcome, skipped.reason) == ("SKIPPED", "pause")
+    team.tocsin("job audit")
+
+
+async def test_skip_keeps_a_run_for_later_and_a_repeat_cancels_nothing(team):
+    await team.create("a")
+    await team.client.trigger("a", delay="1h")
+    await team.client.pause_job("a", hold=True)
+    await team.client.resume_job("a", skip=True, request_id="once")
+    await team.client.pause_job("a", hold=True)
+    await team.cluster.advance("2h")
+    assert (await team.client.resume_job("a", skip=True, request_id="once")).held
+    assert [run.state for run in await team.cluster.runs("a")] == ["PENDING"]
+
+
+@pytest.mark.parametrize(
+    "what", ["job pause a --hold", "queue pause default", "namespace pause default"]
+)
+async def test_a_pause_ends_by_itself_under_a_new_leader(team, what):
+    await team.create("a", schedules=[Cron("0 7 * * *")])
+    assert "until 2027-01-01" in team.tocsin(f"{what} --until 2027-01-01T09:00Z").stdout
+    await team.cluster.kill_leader()
+    await team.cluster.advance("2027-01-01T08:59:59Z")
+    assert team.started == []
+    await team.cluster.advance(2)
+    assert team.started == ["a"]
+
+
+async def test_the_end_of_a_pause_is_bounded_and_a_later_pause_replaces_it(team):
+    await team.create("a")
+    now = team.cluster.now
+    for until in now, now + timedelta(days=367):
+        for pause in team.client.pause_job, team.client.pause_queue:
+            with pytest.raises(InvalidArgument, match="next 366 days"):
+                await pause("a", until=until)
+    await team.client.pause_job("a", "why", until=now + timedelta(hours=1))
+    await team.client.pause_job("a")
+    await team.cluster.advance("2h")
+    job = await team.client.get_job("a")
+    assert (job.paused, job.pause_note, job.resume_time) == (True, "why", None)
+
+
+async def test_apply_undoes_neither_a_resume_nor_the_brake(team):
+    await team.create("ops", notify=Notify())
+    file = "{job: a, handler: work, every: 1m, max_attempts: 1, pause_after_failures: 2, %s}"
+    team.tocsin("job apply -f -", file % "paused: true")
+    await team.cluster.advance("10m")
+    assert team.started == []
+    team.tocsin("job resume a --skip")
+    team.tocsin("job diff -f -", file % "paused: true")
+    team.tocsin("job apply -f -", file % "paused: true, priority: 1")
+    team.failing.add("a")
+    await team.cluster.advance("10m")
+    team.tocsin("job apply -f -", file % "paused: false")
+    await team.cluster.advance("10m")
+    assert team.started == ["a", "a"]
+    assert "automatically after 2 failed runs in a row" in team.tocsin("job get a").stdout
+    assert [event.kind for event in team.events].count(EventKind.AUTO_PAUSED) == 1
+
+
+async def test_finish_within_reports_a_queued_run_once_and_stops_nothing(team):
+    await team.create("ops", notify=Notify(events=[EventKind.OVERDUE]))
+    team.tocsin("job create a --handler work --at 2027-01-01T07:00Z --finish-within 10m --paused")
+    team.tocsin("job resume a")
+    team.tocsin("job update a --queue nobody")
+    await team.cluster.advance("2027-01-01T07:09:59Z")
+    await team.cluster.kill_leader()
+    assert team.events == []
+    await team.cluster.advance("1h")
+    (event,) = team.events
+    assert event.run == "default/a/20270101T070000Z"
+    assert "has not started" in event.error_message
+    assert [run.state for run in await team.cluster.runs("a")] == ["PENDING"]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"pause_after_failures": 1_001},
+        {"finish_within": timedelta(days=401)},
+        {"pause_after_failures": 1, "notify": Notify()},
+        {"finish_within": timedelta(hours=1), "notify": Notify()},
+    ],
+)
+async def test_deadlines_and_brakes_are_validated(team, fields):
+    with pytest.raises(InvalidArgument, match=next(iter(fields))):
+        await team.create("a", **fields)
