@@ -39,8 +39,11 @@ metadata:
 spec:
   serviceName: nodes
   replicas: 3
-  # The first pod cannot become ready alone. Updates still replace one pod at a time.
+  # The first pod cannot become ready alone.
   podManagementPolicy: Parallel
+  # A rolling update ignores the disruption budget, and can delete a pod while another is down.
+  # Run roll.sh after each change instead.
+  updateStrategy: {type: OnDelete}
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: tocsin, app.kubernetes.io/component: node}

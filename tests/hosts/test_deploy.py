@@ -216,9 +216,11 @@ def test_the_kubernetes_commands(network, client):
             for kind, status in (("startup", 200), ("liveness", 200), ("readiness", 503)):
                 until_probe(pods[0], kind, status)
             nodes += [start_pod(pod, stateful, secrets) for pod in pods[1:]]
-        elif "rollout" in line:
+        elif " wait " in line:
             for pod in pods:
                 until_probe(pod, "readiness", 200)
+            service = f"-H 'Host: tocsin.tocsin.svc:7104' https://{pods[0].address}:7104/login"
+            until_succeeds(pods[0], f"curl -fk {service}")
         elif "port-forward" in line:
             forward_ports(client, pods, {7102: f"{pods[0].name}:7102"})
     deployment = yaml.safe_load((DEPLOY / "kubernetes/worker.yaml").read_text())
