@@ -1,5 +1,7 @@
 """Node certificates from an intermediate CA."""
 
+import asyncio
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -10,6 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.support.api import config, create, running
 from tocsin import AsyncClient
 from tocsin._transport import credentials
+from tocsin._transport.web import WebClient
 from tocsin_node.security import certs
 
 
@@ -47,6 +50,23 @@ async def test_an_intermediate_ca_is_the_trust_anchor_of_nodes_and_clients(tmp_p
     async with running(settings) as cluster, AsyncClient(credentials=path) as client:
         await create(cluster.stubs[(await cluster.followers())[0]], "forwarded")
         assert (await client.get_job("forwarded")).name == "default/forwarded"
+
+
+async def test_the_log_client_accepts_an_intermediate_ca(tmp_path):
+    issue(tmp_path, "cron", ec.generate_private_key(ec.SECP256R1()), ["n1"])
+    loaded = certs.load(
+        certs.node_files(tmp_path, "n1"), certs.NodeName("test", "n1"), for_api=True
+    )
+
+    async def answer(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"{}")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n[1]")
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0, ssl=loaded.https) as server:
+        url, ca = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}", loaded.pem.ca.decode()
+        with closing(WebClient(20)) as client:
+            assert await asyncio.to_thread(client.post, url, "/", {}, token="", ca=ca) == [1]
 
 
 def test_another_intermediate_of_the_same_root_cannot_issue_a_node(tmp_path):

@@ -56,7 +56,7 @@ def test_the_access_page(sh):
     for language, text in re.findall(r"(?s)```(\w+)\n(.*?)```", page):
         if language == "yaml":
             (sh.folder / "access.yaml").write_text(text)
-        else:
+        elif language == "sh":
             for line in text.splitlines():
                 sh(line)
     assert "revoked" in sh("tocsin whoami --credentials ann.cred", 6)

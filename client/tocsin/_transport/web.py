@@ -195,6 +195,7 @@ class WebClient:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
                 if ca:
                     context.load_verify_locations(cadata=ca)
+                    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # may be an intermediate
                 if not is_node:
                     context.load_default_certs()
                 self._pools[ca, is_node] = httpcore.ConnectionPool(

@@ -49,6 +49,7 @@ _COMMANDS = {
     "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
     "whoami": ("tocsin.cli.token", "Show your principal and roles."),
     "token": ("tocsin.cli.token", "Create, list and revoke tokens."),
+    "credentials": ("tocsin.cli.credentials", "Keep credential files up to date."),
     "access": ("tocsin.cli.access", "Onboard teams; manage roles, grants and quotas."),
     "cluster": ("tocsin.cli.cluster", "Check node health, take backups, transfer leadership."),
     "doctor": ("tocsin.cli.doctor", "Find common problems and show how to fix them."),

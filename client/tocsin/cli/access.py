@@ -19,6 +19,7 @@ from tocsin.access import AccessEvent, AccessPolicy, NamespacePolicy, Principal
 from tocsin.cli import _output, _plan
 from tocsin.cli._files import BadInput, read_text
 from tocsin.cli._json import as_json
+from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Function, Settings, global_options, pass_settings
 from tocsin.cli.token import expires_option, expiry, issue, show_changes
@@ -72,7 +73,9 @@ def _byte_quota(text: str) -> int:
     raise ValueError("must be at least 1B; to remove a quota, use `tocsin access apply`")
 
 
-@click.group()
+@click.group(
+    cls=LazyGroup, lazy={"offboard": ("tocsin.cli.offboard", "Remove a team's access and jobs.")}
+)
 @global_options
 def access() -> None:
     """Manage teams, roles, grants and quotas, and read the access log. Needs the admin role.

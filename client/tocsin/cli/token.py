@@ -15,7 +15,7 @@ from tocsin._specs.times import shown_instant
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
 from tocsin.access import AccessPolicy, Identity, IssuedToken, Principal, Token
-from tocsin.cli import _output, _plan
+from tocsin.cli import _current, _output, _plan
 from tocsin.cli._files import BadInput
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -297,9 +297,7 @@ def issue(
     written: list[Path] = []
     with settings.client() as client:
         client.apply_access(policy, merge=True, validate_only=True)
-        nodes = resolve(settings.target, settings.credentials)
-        assert nodes.credentials is not None, "only a secured cluster accepts tokens"
-        own = replace(nodes.credentials.current(), endpoints=dict(nodes))
+        own = _template(settings)
         try:
             for path, issued in files.items():
                 whole = credentials.dumps(replace(own, token=issued.secret))
@@ -329,6 +327,16 @@ def issue(
         name=" ".join(each["id"] for each in tokens),
         text=lambda: click.echo("\n".join(map(_output.safe, lines))),
     )
+
+
+def _template(settings: Settings) -> credentials.Credentials:
+    """The caller's credentials, with the endpoints that it used and without former members."""
+    nodes = resolve(settings.target, settings.credentials)
+    assert nodes.credentials is not None, "only a secured cluster accepts tokens"
+    current, own = _current.ask(nodes, settings.timeout_s), nodes.credentials.current()
+    web = current.with_members(own, keep_addresses=True).web
+    used = replace(own, endpoints=dict(nodes))
+    return replace(current.with_members(used, keep_addresses=True), web=web)
 
 
 def _write(path: Path, text: str) -> None:

@@ -150,17 +150,17 @@ Global___RequireSchemaResponse: _TypeAlias = RequireSchemaResponse  # noqa: Y015
 class ListEndpointsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    INCLUDE_CA_FIELD_NUMBER: _builtins.int
-    include_ca: _builtins.bool
-    """Also return the CA certificates that the node trusts. Default: false."""
+    FULL_FIELD_NUMBER: _builtins.int
+    full: _builtins.bool
+    """Also return `ca_bundle` and `web_urls`, for a credential file. Default: false."""
     def __init__(
         self,
         *,
-        include_ca: _builtins.bool = ...,
+        full: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_ca", b"include_ca"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["full", b"full"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -190,14 +190,35 @@ class ListEndpointsResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class WebUrlsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     API_ADDRESSES_FIELD_NUMBER: _builtins.int
     REMOVED_IDS_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
     CA_BUNDLE_FIELD_NUMBER: _builtins.int
+    WEB_URLS_FIELD_NUMBER: _builtins.int
     membership_index: _builtins.int
     """Log index of the last membership change; 0 if there has been none."""
     ca_bundle: _builtins.str
-    """With `include_ca`, the certificates in PEM. Nodes before 0.3.0 leave it empty."""
+    """With `full`, the CA certificates that the node trusts, in PEM. Empty before 0.3.0."""
     @_builtins.property
     def api_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """`host:port` by node id."""
@@ -206,6 +227,10 @@ class ListEndpointsResponse(_message.Message):
     def removed_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Former members."""
 
+    @_builtins.property
+    def web_urls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """With `full`, web URLs by node id. Empty before 0.3.0."""
+
     def __init__(
         self,
         *,
@@ -213,10 +238,11 @@ class ListEndpointsResponse(_message.Message):
         removed_ids: _abc.Iterable[_builtins.str] | None = ...,
         membership_index: _builtins.int = ...,
         ca_bundle: _builtins.str = ...,
+        web_urls: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_addresses", b"api_addresses", "ca_bundle", b"ca_bundle", "membership_index", b"membership_index", "removed_ids", b"removed_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_addresses", b"api_addresses", "ca_bundle", b"ca_bundle", "membership_index", b"membership_index", "removed_ids", b"removed_ids", "web_urls", b"web_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.security.certs import only_certificates
 from tocsin_node.security.reloading import NodeCertificates
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.run_logs import log_stores
 
 _ROLES = {
     Role.FOLLOWER: cluster_pb2.NODE_ROLE_FOLLOWER,
@@ -32,13 +33,14 @@ class MemberMethods:
         self, request: cluster_pb2.ListEndpointsRequest, context: CallContext
     ) -> cluster_pb2.ListEndpointsResponse:
         members, ca = self._replica.engine.members, b""
-        if request.include_ca and self.certificates is not None:
+        if request.full and self.certificates is not None:
             ca = only_certificates(self.certificates.current.pem.ca)
         return cluster_pb2.ListEndpointsResponse(
-            ca_bundle=ca.decode(),
             api_addresses=members.addresses("api"),
             removed_ids=members.committed.removed,
             membership_index=members.configuration.index,
+            ca_bundle=ca.decode(),
+            web_urls=log_stores(self._replica) if request.full else None,
         )
 
     async def ListMembers(  # noqa: N802

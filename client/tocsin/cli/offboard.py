@@ -1,0 +1,171 @@
+"""`tocsin access offboard`: removes a team's access and jobs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin._specs.job_documents import comes_after
+from tocsin.access import AccessPolicy, NamespacePolicy, Principal
+from tocsin.cli import _output, _plan
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._progress import Progress
+from tocsin.cli.token import show_changes
+from tocsin.errors import FailedPrecondition, NotFound
+from tocsin.types import QueueKind
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+NAMESPACE_ROLES = ("viewer", "operator", "editor")
+
+
+@dataclass
+class Plan:
+    """The remaining steps by description, in an order that can be interrupted anywhere."""
+
+    steps: dict[str, Callable[[], object]] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+
+
+@click.command()
+@click.argument("team")
+@click.option(
+    "--keep-jobs", is_flag=True, help="Pause the jobs, and keep their runs, calendars and limits."
+)
+@click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
+@_plan.yes_option
+@global_options
+@pass_settings
+def offboard(
+    settings: Settings, /, *, team: str, keep_jobs: bool, dry_run: bool, yes: bool
+) -> None:
+    """Remove the roles, jobs, calendars, limits and grants of the namespace TEAM.
+
+    Worker roles are removed for the queues that no other namespace has. A principal that is left
+    without roles has its tokens revoked permanently. Deleting a job cancels and deletes its runs.
+
+    The command prints its plan and asks; without a terminal it needs --yes. It is safe to repeat.
+
+    \b
+    Examples:
+      tocsin access offboard billing --dry-run
+      tocsin access offboard billing --keep-jobs --yes
+    """
+    team = team.removesuffix("/")
+    with settings.client() as client:
+        # Rejects "" and "*", which elsewhere mean every namespace.
+        client.apply_access(AccessPolicy(namespaces=[NamespacePolicy(team)]), validate_only=True)
+        plan = _make_plan(client, team, keep_jobs=keep_jobs)
+        if dry_run or not plan.steps:
+            for text in plan.warnings:
+                _output.note(f"warning: {text}")
+        else:
+            _plan.review(plan.steps, yes=yes, warnings=plan.warnings, required=True)
+            if not yes:
+                plan = _after_review(plan, _make_plan(client, team, keep_jobs=keep_jobs))
+            _apply(plan)
+            if _make_plan(client, team, keep_jobs=keep_jobs).steps:
+                raise FailedPrecondition(
+                    f"the plan was applied, but {team} changed meanwhile", hint="repeat the command"
+                )
+    show_changes(settings, list(plan.steps), dry_run=dry_run)
+
+
+def _after_review(reviewed: Plan, current: Plan) -> Plan:
+    """Roles are replaced whole, so a plan that waited for an answer may undo another change."""
+    if current.steps.keys() - reviewed.steps.keys():
+        raise FailedPrecondition(
+            "the plan is out of date, so nothing was changed", hint="repeat the command"
+        )
+    return current
+
+
+def _apply(plan: Plan) -> None:
+    progress = Progress("applied", len(plan.steps))
+    for step in plan.steps.values():
+        with contextlib.suppress(NotFound):  # Someone else removed it.
+            step()
+        progress.advance()
+
+
+def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:
+    plan, access, empty = Plan(), client.get_access(), NamespacePolicy(team)
+    policy = next((each for each in access.namespaces if each.name == team), empty)
+    others = {queue for each in access.namespaces if each.name != team for queue in each.queues}
+    own_queues = set(policy.queues) - others
+
+    _plan_principals(plan, client, access, policy, own_queues)
+    _plan_jobs(plan, client, team, keep=keep_jobs)
+    if not keep_jobs:
+        for calendar in client.list_calendars(team):
+            plan.steps[f"delete calendar {calendar.name}"] = partial(
+                client.delete_calendar, calendar.name
+            )
+        for kind, names in ((QueueKind.NAMESPACE, {team}), (QueueKind.QUEUE, own_queues)):
+            for name in sorted(names.intersection(_limited_or_paused(client, kind))):
+                text = f"remove the limits and pause of {kind.name.lower()} {name}"
+                plan.steps[text] = partial(client.delete_queue, name, kind)
+    # Last, because a repeated command finds the team's queues in the policy.
+    removal = AccessPolicy(namespaces=[empty])
+    if client.apply_access(removal, validate_only=True):
+        text = f"remove the grants and quotas of namespace {team}"
+        plan.steps[text] = partial(client.apply_access, removal)
+    return plan
+
+
+def _plan_principals(
+    plan: Plan, client: Client, access: AccessPolicy, policy: NamespacePolicy, own_queues: set[str]
+) -> None:
+    team, shared_queues = policy.name, set(policy.queues) - own_queues
+    roles = {f"{role}:{team}" for role in NAMESPACE_ROLES} | {f"worker:{q}" for q in own_queues}
+    shared_roles = {f"worker:{queue}" for queue in shared_queues}
+    for principal in access.principals:
+        name = principal.name
+        # `access onboard` made this principal for the team, even if its queue is shared.
+        lost = roles | shared_roles if name == f"{team}-worker" else roles
+        kept = [role for role in principal.roles if role not in lost]
+        plan.warnings += [
+            f"{name} keeps {role}, because another namespace has that queue"
+            for role in kept
+            if role in shared_roles
+        ]
+        if len(kept) == len(principal.roles):
+            continue
+        if kept:
+            plan.warnings.append(f"{name} keeps its tokens and the roles {', '.join(kept)}")
+        for token in () if kept else access.tokens:
+            is_final = token.status == "revoked" and token.reinstate_until_time is None
+            if token.principal == name and not token.parent_id and not is_final:
+                text = f"revoke token {token.id} of {name}"
+                plan.steps[text] = partial(client.revoke_token, token.id)
+        removed = ", ".join(role for role in principal.roles if role in lost)
+        plan.steps[f"remove {removed} from {name}"] = partial(
+            client.apply_access, AccessPolicy([Principal(name, kept)])
+        )
+
+
+def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:
+    for job in client.list_jobs():
+        if not job.name.startswith(f"{team}/"):
+            plan.warnings += [
+                f"{job.name} runs after {other}, which will not run again"
+                for other in comes_after(job)
+                if other.startswith(f"{team}/")
+            ]
+        elif not keep:
+            plan.steps[f"delete job {job.name} with its runs"] = partial(
+                client.delete_job, job.name, cancel_active_runs=True
+            )
+        elif not job.paused:
+            plan.steps[f"pause job {job.name}"] = partial(client.pause_job, job.name, "offboarded")
+
+
+def _limited_or_paused(client: Client, kind: QueueKind) -> Iterator[str]:
+    for condition in ("limited=true", "paused=true"):
+        yield from (each.name for each in client.list_queues(kind, condition))
