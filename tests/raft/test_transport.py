@@ -339,9 +339,11 @@ async def test_a_certificate_of_another_authority_is_refused(
     # n2 always calls; so once the stranger calls, and once it is called.
     bad, good = ("n2", "n1") if calling == "n2" else ("n1", "n2")
     made = certs.create(tmp_path / "foreign", "c1", ["n1", "n2"])[bad]
-    new_end(bad, tls=TlsFiles(tls[bad].ca, made.cert, made.key))
+    stranger = new_end(bad, tls=TlsFiles(tls[bad].ca, made.cert, made.key))
     end = new_end(good, tls=tls[good])
     await new_end.until(lambda: end.refused(Refusal.CERTIFICATE_FOREIGN))
+    caller = stranger if bad == "n2" else end
+    await new_end.until(lambda: "certificate" in caller.transport.mismatches.get("n1", ""))
     assert "not from this cluster's authority" in lines(caplog, Refusal.CERTIFICATE_FOREIGN)[0]
     assert not end.linked(bad)
 
@@ -415,6 +417,7 @@ async def test_a_node_of_another_cluster_is_refused_by_both(new_end, caplog):
         lambda: one.refused(Refusal.WRONG_CLUSTER) and two.refused(Refusal.REFUSED_US)
     )
     assert "'c2', ours is 'c1'" in lines(caplog, Refusal.WRONG_CLUSTER)[0]
+    assert "another cluster" in two.transport.mismatches["n1"]
     [line] = [line for line in caplog.messages if "n2 is refused by n1 at " in line]
     assert "WRONG_CLUSTER: 'c2', ours is 'c1'" in line
 

@@ -93,7 +93,8 @@ class Health:
             if node.status is None:
                 continue
             # A node with the wrong data blames the healthy ones.
-            source = f"stuck node {node.id} reports: " if self.is_stuck(node.id) else ""
+            is_wrong = self.is_stuck(node.id) or self.leader in self.refusals(node.id)
+            source = f"stuck node {node.id} reports: " if is_wrong else ""
             alarms += [source + each for each in node.status.alarms if each not in alarms]
             if not self._is_linked(node):
                 alarms.append(
@@ -120,7 +121,7 @@ class Health:
             for member in answer.members:
                 if member.reachable or not member.replication_fault or member.id not in running:
                     continue
-                text = f"{answer.node_id} refuses {member.id}: {member.replication_fault}"
+                text = f"{answer.node_id} has no link to {member.id}: {member.replication_fault}"
                 if answer.node_id == node_id:
                     found[member.id] = text
                 elif member.id == node_id:

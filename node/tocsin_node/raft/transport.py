@@ -122,6 +122,7 @@ _OTHER_RESTORE = {"OTHER_INCARNATION", "OTHER_BACKUP"}
 _RESTORE_AGAIN = "restore all nodes from one file, with one --incarnation"
 _COPY_CERTIFICATES = "copy valid certificates to it; tocsin certs renew reissues them"
 _SAME_FILE = "give every node the same cluster file"
+_CERTIFICATE_ALERTS = ("alert unknown ca", "alert certificate expired", "alert bad certificate")
 _REMEDIES = {
     "OTHER_INCARNATION": _RESTORE_AGAIN,
     "OTHER_BACKUP": _RESTORE_AGAIN,
@@ -460,6 +461,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return
         if reason == Refusal.REMOVED.name and link.certified:
             raise NodeRemoved(self._identity.name.node_id)
+        if reason in ("WRONG_CLUSTER", "WRONG_PROTOCOL"):  # true of the peer as well
+            self._note_mismatch(peer.id, reason)
         if reason == Refusal.OTHER_FOLDER.name:
             self.on_refused(peer.id, f"that {detail}")
         # Older releases do not send the field. A new folder differs only from a restored one.
@@ -598,6 +601,12 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._log_refusal(link, reason, detail)
         if link.expected is not None:  # A caller's claim to be a member proves nothing.
             self._note_mismatch(link.expected.id, reason.name)
+            if reason is Refusal.REFUSED_US and detail.endswith(_CERTIFICATE_ALERTS):
+                own = self._members.own.id
+                self.mismatches[link.expected.id] = (
+                    f"it rejects the certificate of {own} ({detail}); give both nodes valid"
+                    " certificates and the same ca.crt"
+                )
         if tell:
             message: Message = {"type": "refused", "reason": reason.name, "detail": detail[:1000]}
             if reason.name in _OTHER_ORIGIN:
