@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from tests.cli.test_input_mistakes import HOLIDAYS
 from tests.support.cli import NOON, FakeClient, make_job, make_run
-from tocsin.cli import _arguments, cli
+from tocsin.cli import _arguments, _output, cli
 from tocsin.cli._options import Settings
 from tocsin.errors import NotAllowed
 from tocsin.schedule import Cron
@@ -241,3 +241,12 @@ def test_job_list_omits_columns_to_fit_a_terminal(width, omitted, capsys, monkey
     assert max(map(len, click.unstyle(out).splitlines())) <= width
     assert all(whole in out for whole in (job.name, "SUCCEEDED", "2026-11-29 12:00:00Z"))
     assert err.startswith(f"-o wide also shows {omitted}")
+
+
+def test_a_time_is_folded_before_a_line_gets_too_long(capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "30")
+    _output.table(["JOB", "NEXT"], [["billing/report", "2026-11-29 12:00:00Z"]])
+    lines = click.unstyle(capsys.readouterr().out).splitlines()
+    assert lines[1:] == ["billing/report  2026-11-29", " " * 16 + "12:00:00Z"]

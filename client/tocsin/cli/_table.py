@@ -44,6 +44,8 @@ def print_fitted(
     kept = _kept(needed, [*empty, *(titles.index(t) for t in spare if t in titles)], console.width)
     widths, words = [widths[index] for index in kept], [words[index] for index in kept]
     room = console.width - len(GAP) * (len(kept) - 1)
+    if sum(words) > room:  # A date and its time can go on two lines.
+        words = [max(map(cell_len, " ".join(columns[index]).split())) for index in kept]
     # A folded name can neither be read nor copied. If folding between words is not enough, lines
     # stay whole, and the terminal breaks them.
     fits = sum(words) <= room

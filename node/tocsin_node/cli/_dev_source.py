@@ -13,15 +13,17 @@ import click
 from tocsin._input import files
 from tocsin._specs.job_apply import refusals, store_all, validate_all
 from tocsin._specs.job_documents import BadDocuments, Document
+from tocsin._specs.job_stranded import review_edits
 from tocsin._transport.dev_folder import FOLDER
 from tocsin.cli import _output
-from tocsin.cli._files import BadInput, list_files
+from tocsin.cli._files import BadInput, list_files, warn
 from tocsin.cli._grants import grant
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.crontab import import_
 from tocsin.cli.job.files import note_past, read_files
 from tocsin.client import Client
 from tocsin.errors import NotFound
+from tocsin.types import Applied
 
 JOB_SUFFIXES = (".yaml", ".yml", ".json")
 LOADED = FOLDER / "loaded.json"  # by job name, the source that last defined it
@@ -71,7 +73,8 @@ class Source:
             raise BadInput(BadDocuments(read.faults).format_message())
         documents = read.good
         grant(client, ((each.name, each.job.queue) for each in documents))
-        if faults := refusals(documents, validate_all(client, documents, lambda count: None)):
+        answers = list(validate_all(client, documents, lambda count: None))
+        if faults := refusals(documents, answers):
             raise click.ClickException(BadDocuments(faults).format_message())
         results = list(
             zip(documents, store_all(client, documents, lambda count: None), strict=True)
@@ -82,6 +85,7 @@ class Source:
             elif result.created or result.changed:
                 click.echo(f"{'created' if result.created else 'updated'} {document.name}")
         self._delete_removed(client, documents)
+        warn(review_edits(client, (each for each in answers if isinstance(each, Applied))).warnings)
         note_schedules(client, (document.job for document, result in results if result.changed))
         note_past(document for document, result in results if result.created)
         click.echo(_output.safe(f"loaded {self.path}"))
