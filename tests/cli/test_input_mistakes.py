@@ -24,7 +24,7 @@ END:VEVENT
 END:VCALENDAR
 """
 SCRIPTS = "".join(
-    f"0 3 * * * php /home/ann/public_html/shop/cron/{name}.php\n" for name in ("mail", "stock")
+    f"0 3 * * * php /srv/www/public_html/shop/cron/{name}.php\n" for name in ("mail", "stock")
 )
 
 
@@ -147,7 +147,7 @@ def test_similar_crontab_lines_get_names_that_differ_and_keep_them(tocsin, clien
 
 def test_a_crontab_job_of_an_earlier_import_keeps_its_name(tocsin, client):
     (first,) = imported(tocsin, SCRIPTS.splitlines(keepends=True)[0])
-    assert first.startswith("default/ann-php-home-ann-public-html-")
+    assert first.startswith("default/ann-php-srv-www-public-html-")
     assert imported(tocsin, SCRIPTS)[0] == first
     client.jobs[first] = make_job(first)  # without its label
     assert imported(tocsin, SCRIPTS)[0] == first
