@@ -76,7 +76,9 @@ def excerpt(text: str, limit: int) -> str:
 
 def last_line(text: str, limit: int = 200) -> str:
     """The last line of rendered output, which usually names the error, for a table."""
-    line = render(text).rstrip().rpartition("\n")[2]
+    # The overview calls this for every failing job, so the other lines are rendered only if needed.
+    line = render(text.rstrip().rpartition("\n")[2]).strip()
+    line = line or render(text).rstrip().rpartition("\n")[2]
     return shorten(" ".join(line.split()), limit)
 
 

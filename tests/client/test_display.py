@@ -89,6 +89,10 @@ def test_an_excerpt_keeps_the_first_line_and_whole_last_lines():
     ]
 
 
+def test_the_last_line_is_the_last_with_text():
+    assert last_line("ok\n\x1b[31mFATAL\n\x1b[0m\n") == "FATAL"
+
+
 def test_a_long_line_keeps_both_ends():
     assert last_line("x\nKeyError: " + "k" * 500 + " is missing\n\n", 40) == (
         f"KeyError: {CUT}{'k' * 14} is missing"

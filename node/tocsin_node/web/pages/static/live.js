@@ -47,7 +47,9 @@ function replace(fresh) {
   const position = region.contains(focused) ? alike().indexOf(focused) : -1;
   const scrolled = $$("pre", region).map((block) => block.scrollTop);
   const unfolded = $$("details", region).map((details) => details.open);
+  const checked = new Set($$("[name=selected]:checked", region).map((box) => box.value));
   region.replaceChildren(...fresh.childNodes);
+  for (const box of $$("[name=selected]", region)) box.checked = checked.has(box.value);
   $$("details", region).forEach((details, index) => (details.open = unfolded[index] ?? false));
   $$("pre", region).forEach((block, index) => (block.scrollTop = scrolled[index] ?? 0));
   if (position >= 0) alike()[position]?.focus({ preventScroll: true });
