@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 
@@ -93,6 +93,8 @@ class NodeDiagnostics:
         disk: None unless a probe was requested.
         link_faults: Why a member is not connected, by node ID. Empty unless a probe was requested.
         state_digest: The node's part of the latest comparison of states, if there was one.
+        web_faults: Why it cannot connect to a member's web port, by node ID. Needs a probe.
+        root_admins_digest: A digest of its `auth.admins`. Empty without authentication.
     """
 
     node_id: str
@@ -105,3 +107,5 @@ class NodeDiagnostics:
     disk: DiskProbe | None
     link_faults: Mapping[str, str]
     state_digest: StateDigest | None = None
+    web_faults: Mapping[str, str] = field(default_factory=dict)
+    root_admins_digest: str = ""

@@ -178,6 +178,7 @@ class Server:
         """Adds this node's services to a server that uses `interceptor`."""
         self._services = Services(self.group, self._queue)
         self._services.cluster.certificates = self.certificates
+        self._services.cluster.root_admins = self.root_admins
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)

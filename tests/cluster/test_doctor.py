@@ -54,9 +54,12 @@ async def test_faults_of_a_running_cluster(tmp_path):
             await client.trigger("j")
             await expect("failed queues default")
             scratch.start_worker("w", slots=1)
+            await expect("warning stalls default")  # The shell worker does not offer the handler.
+            await client.delete_job("j", cancel_active_runs=True)
             await expect()
-            scratch.kill("w")
             await client.pause_queue("default")
+            await expect("warning stalls default")
+            await client.resume_queue("default")
 
             # A file with both the certificate and the key must not reveal the key.
             file = tmp_path / "certs/n1.crt"

@@ -2,6 +2,7 @@
 
 import asyncio
 import html
+import json
 
 import pytest
 from click.testing import CliRunner
@@ -133,3 +134,37 @@ async def test_a_team_is_shown_its_workers_and_the_role_that_output_needs(web):
     assert hidden == f"the output of {run} is hidden: reading it needs the role operator:red\n"
     shown = await tocsin(web, f"run output {run}", user=await web.teams.user("operator:red"))
     assert shown.endswith("failed with Permanent:\nno\n")
+
+
+async def test_doctor_finds_a_closed_web_port_an_extra_root_admin_and_a_missing_handler(tmp_path):
+    async def findings(*checks):
+        arguments = ["doctor", "-o", "json", "--credentials", str(web.cluster.admin_file)]
+        result = await asyncio.to_thread(CliRunner().invoke, cli, arguments)
+        found = json.loads(result.stdout)["findings"]
+        return {
+            (each["level"], each["check"], each["subject"])
+            for each in found
+            if each["check"] in checks and each["level"] != "ok"
+        }
+
+    async def expect(*expected):
+        async with asyncio.timeout(DEADLINE_S):
+            while (found := await findings("web", "admins", "stalls")) != set(expected):
+                print(found)
+
+    async with web_cluster(tmp_path, 3, secured=True) as web:
+        worker = Worker(credentials=web.cluster.admin_file, queues=["red"])
+        worker.handler("new")(lambda ctx: None)
+        async with working(worker):
+            await expect()
+            await waiting_run(web)
+            await web.stop_web("n3")
+            admins = web.cluster.servers["n2"].root_admins
+            extra = admins.hashes | {b"x" * 32}
+            admins._load, admins.current = lambda: extra, extra
+            await expect(
+                ("warning", "web", "n1"),
+                ("warning", "web", "n2"),
+                ("warning", "admins", "cluster"),
+                ("warning", "stalls", "red"),
+            )

@@ -78,6 +78,8 @@ def from_diagnostics(message: cluster_pb2.GetDiagnosticsResponse) -> NodeDiagnos
         alarm_kinds=dict(message.alarm_kinds),
         disk=disk if message.HasField("disk") else None,
         link_faults=dict(message.link_faults),
+        web_faults=dict(message.web_faults),
+        root_admins_digest=message.root_admins_digest,
         state_digest=state if message.HasField("state_digest") else None,
     )
 

@@ -1043,6 +1043,26 @@ class GetDiagnosticsResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class WebFaultsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_ID_FIELD_NUMBER: _builtins.int
     CA_BUNDLE_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
@@ -1053,6 +1073,8 @@ class GetDiagnosticsResponse(_message.Message):
     DISK_FIELD_NUMBER: _builtins.int
     LINK_FAULTS_FIELD_NUMBER: _builtins.int
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
+    WEB_FAULTS_FIELD_NUMBER: _builtins.int
+    ROOT_ADMINS_DIGEST_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The answering node."""
     ca_bundle: _builtins.str
@@ -1063,6 +1085,8 @@ class GetDiagnosticsResponse(_message.Message):
     """The log format in use."""
     supported_schema: _builtins.int
     """The newest log format that it knows."""
+    root_admins_digest: _builtins.str
+    """A digest of the hashes in its `auth.admins`, for comparison between nodes. Empty without `auth:`."""
     @_builtins.property
     def max_clock_skew(self) -> _duration_pb2.Duration:
         """Its `raft.max_clock_skew`."""
@@ -1083,6 +1107,10 @@ class GetDiagnosticsResponse(_message.Message):
     def state_digest(self) -> Global___StateDigest:
         """Its part of the latest comparison of states. Absent if there has been none since it started."""
 
+    @_builtins.property
+    def web_faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Why it cannot connect to a member's web port, by node id. Empty without `probe`."""
+
     def __init__(
         self,
         *,
@@ -1096,10 +1124,12 @@ class GetDiagnosticsResponse(_message.Message):
         disk: Global___DiskProbe | None = ...,
         link_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         state_digest: Global___StateDigest | None = ...,
+        web_faults: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        root_admins_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "max_clock_skew", b"max_clock_skew", "state_digest", b"state_digest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm_kinds", b"alarm_kinds", "ca_bundle", b"ca_bundle", "certificate", b"certificate", "disk", b"disk", "link_faults", b"link_faults", "max_clock_skew", b"max_clock_skew", "node_id", b"node_id", "root_admins_digest", b"root_admins_digest", "schema", b"schema", "state_digest", b"state_digest", "supported_schema", b"supported_schema", "web_faults", b"web_faults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -837,8 +837,8 @@ class MoveRunsRequest(_message.Message):
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
-    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. A repeated request moves the runs that still
-    have an earlier queue or handler.
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. A repeated request also counts the runs that
+    its earlier tries moved.
     """
     def __init__(
         self,
@@ -861,9 +861,9 @@ class MoveRunsResponse(_message.Message):
     MOVED_COUNT_FIELD_NUMBER: _builtins.int
     HAS_MORE_FIELD_NUMBER: _builtins.int
     moved_count: _builtins.int
-    """The runs that this call moved, at most 2,000."""
+    """The runs that this request moved. One call moves at most 2,000."""
     has_more: _builtins.bool
-    """Call again to move the rest."""
+    """Call again with a new request ID to move the rest."""
     def __init__(
         self,
         *,

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
+from urllib.parse import urlsplit
 
 from tocsin.diagnostics import DiskProbe
 from tocsin.v1 import cluster_pb2
@@ -13,16 +15,18 @@ from tocsin_node.raft.transport import diagnose_link
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.security import certs
-from tocsin_node.security.reloading import NodeCertificates
+from tocsin_node.security.reloading import NodeCertificates, RootAdmins
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.run_logs import log_stores
 
 PROBE_WITHIN_S = 2.0  # less than a client waits for one try
 
 
 class DiagnosticMethods:
-    """A base class of `ClusterService`. A server that has `certificates` sets them."""
+    """A base class of `ClusterService`. The server sets `certificates` and `root_admins`."""
 
     certificates: NodeCertificates | None = None
+    root_admins: RootAdmins | None = None
     _replica: Replica
     _disk_probe: asyncio.Task[DiskProbe] | None = None
 
@@ -42,11 +46,16 @@ class DiagnosticMethods:
             pem = self.certificates.current.pem
             response.ca_bundle = certs.only_certificates(pem.ca).decode()
             response.certificate = certs.only_certificates(pem.cert).decode()
+        if self.root_admins is not None and (hashes := self.root_admins.hashes):
+            response.root_admins_digest = hashlib.sha256(b"".join(sorted(hashes))).hexdigest()[:12]
         if (state := engine.state_digest(compare=request.compare_states)) is not None:
             response.state_digest.index, response.state_digest.format = state.index, state.form
             response.state_digest.digest = state.digest.hex()
         if request.probe:
-            disk, faults = await asyncio.gather(self._probe_disk(), self._link_faults())
+            disk, faults, web_faults = await asyncio.gather(
+                self._probe_disk(), self._link_faults(), self._web_faults()
+            )
+            response.web_faults.update(web_faults)
             response.link_faults.update(faults)
             response.disk.free_bytes, response.disk.error = disk.free_bytes, disk.error
             response.disk.min_free_bytes = disk.min_free_bytes
@@ -70,6 +79,29 @@ class DiagnosticMethods:
         peers = [engine.members[peer.id] for peer in engine.peer_status() if not peer.reachable]
         reasons = await asyncio.gather(*(_link_fault(engine.members.own, peer) for peer in peers))
         return {peer.id: reason for peer, reason in zip(peers, reasons, strict=True)}
+
+    async def _web_faults(self) -> dict[str, str]:
+        """Tests the ports over which run logs are copied, for the members that are up."""
+        up = {peer.id for peer in self._replica.engine.peer_status() if peer.reachable}
+        urls = {node: url for node, url in log_stores(self._replica).items() if node in up}
+        reasons = await asyncio.gather(*map(_web_fault, urls.values()))
+        return {node: reason for node, reason in zip(urls, reasons, strict=True) if reason}
+
+
+async def _web_fault(url: str) -> str:
+    parts = urlsplit(url)
+    port = parts.port or (443 if parts.scheme == "https" else 80)
+    try:
+        async with asyncio.timeout(PROBE_WITHIN_S):
+            _, writer = await asyncio.open_connection(parts.hostname, port)
+    except TimeoutError:
+        return f"{url}: no response"
+    except ConnectionRefusedError:
+        return f"{url}: connection refused"
+    except (OSError, UnicodeError) as error:
+        return f"{url}: {error}"
+    writer.close()
+    return ""
 
 
 async def _link_fault(own: PeerNode, peer: PeerNode) -> str:

@@ -10,7 +10,7 @@ from datetime import timedelta
 from shlex import quote
 
 from tocsin.cli._health import Health
-from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StateDigest
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 
 SYNC_WARNING = timedelta(milliseconds=50)
@@ -67,6 +67,10 @@ def node(report: NodeDiagnostics, health: Health | None = None) -> Iterator[Find
     name, alarms = report.node_id, sorted(report.alarm_kinds.items())
     stuck = health is not None and health.is_stuck(name)
     yield from _links(report, health.refusals(name) if health else {})
+    for peer, why in sorted(report.web_faults.items()):
+        message = f"cannot copy run logs to {peer} at {why}"
+        fix = f"open the web port between the nodes, and check that {peer}'s web process runs"
+        yield Finding("web", name, message, Level.WARNING, fix)
     yield from listed(
         "certificates",
         name,
@@ -131,6 +135,22 @@ def trust(reports: Sequence[NodeDiagnostics], own_bundle: str | None) -> Iterato
     if own_bundle is not None and bundles and _certificates(own_bundle) not in bundles:
         message, fix = "its CAs differ from the nodes'", "run tocsin certs trust ca.crt FILE"
         yield Finding("certificates", "credential file", message, Level.WARNING, fix)
+
+
+def admins(reports: Sequence[NodeDiagnostics]) -> Iterator[Finding]:
+    nodes: dict[str, list[str]] = {}
+    for report in reports:
+        if report.root_admins_digest:
+            nodes.setdefault(report.root_admins_digest, []).append(report.node_id)
+    if nodes:
+        groups = "; ".join(f"{digest} on {', '.join(names)}" for digest, names in nodes.items())
+        yield graded(
+            "admins",
+            "cluster",
+            f"auth.admins {'differs between nodes' if len(nodes) > 1 else 'matches'}: {groups}",
+            warns=len(nodes) > 1,
+            fix="put the same hashes in every node's cluster file; each admits a root token",
+        )
 
 
 def _certificates(pem: str) -> frozenset[str]:
@@ -234,3 +254,27 @@ def queues(found: Iterable[Queue], workers: Sequence[WorkerInfo]) -> list[Findin
         for queue in found
         if queue.name not in served and not queue.paused
     ] or [Finding("queues", "cluster", "every active queue has a worker")]
+
+
+def stalls(groups: Iterable[StallGroup], earlier: Iterable[Finding]) -> list[Finding]:
+    """Leaves out the runs of a queue that is already reported as having no worker."""
+    unserved = {each.subject for each in earlier if each.level is not Level.OK}
+    return [
+        Finding(
+            "stalls", group.stall.subject or "jobs", _stalled(group), Level.WARNING, group.stall.fix
+        )
+        for group in groups
+        if group.stall.kind != "no_worker" or group.stall.subject not in unserved
+    ] or [Finding("stalls", "cluster", "no other cause blocks a job")]
+
+
+def _stalled(group: StallGroup) -> str:
+    parts = [group.stall.message]
+    if group.stall.run_count:
+        parts.append(f"{group.stall.run_count} waiting")
+    if group.jobs:
+        more = group.job_count - len(group.jobs)
+        parts.append(f"blocks {', '.join(group.jobs)}" + (f" and {more} more" if more else ""))
+    elif group.job_count:
+        parts.append(f"jobs blocked: {group.job_count}")
+    return "; ".join(parts)

@@ -51,6 +51,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
         return
     file, leader = configured.credentials, health.leader
     yield from _checks.trust(reports, file.current().ca if file else None)
+    yield from _checks.admins(reports)
     yield from _checks.quorum(health)
     # Only a leader raises the log format, so without one an old format means nothing.
     yield from _checks.versions(health.answers, reports if leader else ())
@@ -60,11 +61,22 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     if leader in visited and len(visited) > 1:
         yield from _compare_states(settings, visited, leader)
     if leader:
+        yield from _survey_work(settings)
+
+
+def _survey_work(settings: Settings) -> Iterator[Finding]:
+    with settings.client() as client:
         try:
-            with settings.client() as client:
-                yield from _checks.queues(client.list_queues(), client.list_workers())
+            queues = _checks.queues(client.list_queues(), client.list_workers())
         except ApiError as error:
             yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
+            return
+        yield from queues
+        try:
+            yield from _checks.stalls(client.list_stalls(), queues)
+        except ApiError as error:
+            fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
+            yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)
 
 
 def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:
