@@ -192,7 +192,7 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
 
     await page.goto(f"{site.url}/jobs/data/report")
     for verb, paused in (("Pause", True), ("Resume", False)):
-        await click(verb)
+        await confirm(verb)
         await expect(toast).to_contain_text(f"{verb}d data/report")
         assert (await client.get_job("data/report")).paused is paused
 
@@ -229,6 +229,30 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
         assert (await client.get_queue("default")).paused is (verb == "Pause")
     await confirm("Drain")
     await expect(page.get_by_text("No workers to show")).to_be_visible()
+
+
+async def test_a_pause_holds_by_default_and_resume_says_what_starts(site, page, click, inspect):
+    client, toast = site.client, page.locator("#toast")
+    await client.apply_job(shell("data/load", "true", queue="idle"))
+    run = await client.trigger("data/load")
+    await page.goto(f"{site.url}/jobs/data/load")
+    await click("Pause")
+    await page.locator("[name=resumeTime]").select_option("4")
+    await page.get_by_label("Note").fill("ann: <b>upgrade</b>")
+    await inspect("pause")
+    await page.get_by_label("Note").press("Enter")
+    await expect(page.locator("main")).to_contain_text("Paused and held: ann: <b>upgrade</b>")
+    job = await client.get_job("data/load")
+    assert job.held
+    assert round((job.resume_time - job.update_time) / timedelta(hours=1)) == 4
+
+    await click("Resume")
+    await expect(page.locator("#question")).to_contain_text("1 held run will start now")
+    await page.get_by_label("Skip what came due").check()
+    await inspect("resume")
+    await click("Confirm")
+    await expect(toast).to_contain_text("Resumed data/load")
+    assert (await client.get_run(run.name)).state == "CANCELLED"
 
 
 async def test_ten_open_run_pages_follow_their_logs(site, page, tmp_path):

@@ -66,6 +66,8 @@ async def test_a_plain_pause_warns_of_after_and_a_hold_stops_it(team, skip):
     assert team.started == ["fetch", "fetch", "write-db"]
     reason = (await team.client.get_job("write-db")).waits_for
     assert reason == "held: job default/write-db is paused until it is resumed (ann)"
+    ((stall, jobs),) = [(group.stall, group.jobs) for group in await team.client.list_stalls()]
+    assert (stall.kind, stall.run_count, jobs) == ("held", 2, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
     assert f"{'skipped' if skip else 'starting now'}: 2 held runs" in printed
     await team.cluster.advance(1)
@@ -157,6 +159,8 @@ async def test_apply_undoes_neither_a_resume_nor_the_brake(team):
     await team.cluster.advance("10m")
     assert team.started == ["a", "a"]
     assert "automatically after 2 failed runs in a row" in team.tocsin("job get a").stdout
+    assert [group.stall.kind for group in await team.client.list_stalls()] == ["auto_paused"]
+    assert "use tocsin job pause" in team.tocsin("job update a --paused").stdout
     assert [event.kind for event in team.events].count(EventKind.AUTO_PAUSED) == 1
 
 

@@ -493,7 +493,7 @@ MUTATIONS = (
         "job.template.max_concurrent_runs",
         "own.max_held",
     ),
-    Mutation("an added switch is ignored", put_job, ", job.watch is not None", ", own.watched"),
+    Mutation("an added switch is ignored", put_job, ", job.is_watched", ", own.watched"),
     Mutation(
         "a run overlaps one that forbids it",
         lease.excluded_by,

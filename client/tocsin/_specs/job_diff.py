@@ -36,6 +36,8 @@ class Change:
                 lines.append(f"  - {key}: {before}")
             if after is not None:
                 lines.append(f"  + {key}: {after}")
+            if key == "paused" and not self.created:
+                lines.append("  (paused applies only to a new job; use tocsin job pause or resume)")
         before_times, after_times = self.times
         gone = [time for time in before_times if time not in after_times]
         new = [time for time in after_times if time not in before_times]

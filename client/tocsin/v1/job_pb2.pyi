@@ -703,7 +703,7 @@ class Stall(_message.Message):
     SINCE_TIME_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """`queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an edit),
-    `upstream_failed` or `upstream_deleted`. Later releases may add kinds.
+    `upstream_failed`, `upstream_deleted`, `held` or `auto_paused`. Later releases may add kinds.
     """
     subject: _builtins.str
     """The queue, namespace or upstream job that needs attention."""

@@ -13,7 +13,7 @@ from itertools import chain, islice
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import limits
+from tocsin_node.core.rules import brakes, holds, limits
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain
@@ -54,7 +54,7 @@ class Diagnosis:
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
         """The stalls of a job, or those it would have after an edit to `proposed`."""
         spec = proposed or job.template
-        return [*self._of_runs(job, spec), *self._of_upstream(spec)]
+        return [*self._of_hold(job), *self._of_runs(job, spec), *self._of_upstream(spec)]
 
     def show(self, job: Job) -> job_pb2.Job:
         """The job as a message, with its stalls."""
@@ -62,6 +62,25 @@ class Diagnosis:
         for stall in self.of(job):
             proto.stalls.append(stall.to_proto(job.name))
         return proto
+
+    def _of_hold(self, job: Job) -> Iterator[Stall]:
+        """A person's hold is a stall only while runs wait for it. A brake always is."""
+        if not (job.paused and holds.is_holding(self._state, job.name)):
+            return
+        held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
+        runs = [run for run in held if run.due_time_ms <= self._now_ms]
+        is_brake = job.pause_note.startswith(brakes.NOTE)
+        if runs or is_brake:
+            yield Stall(
+                kinds.AUTO_PAUSED if is_brake else kinds.HELD,
+                job.name,
+                f"job {job.name} was {job.pause_note}"
+                if is_brake
+                else holds.reason(self._state, job.name),
+                len(runs),
+                tuple(run.name for run in runs[:EXAMPLES]),
+                min((run.due_time_ms for run in runs), default=None),
+            )
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
         current = spec.queue, spec.handler

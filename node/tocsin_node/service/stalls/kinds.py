@@ -29,6 +29,13 @@ QUEUE_PAUSED = Kind("queue_paused", "queue {subject} is paused", "tocsin queue r
 NAMESPACE_PAUSED = Kind(
     "namespace_paused", "namespace {subject} is paused", "tocsin namespace resume {subject}"
 )
+HELD = Kind("held", "some runs are held by a pause", "tocsin job resume {job}", about_job=True)
+AUTO_PAUSED = Kind(
+    "auto_paused",
+    "a job was paused automatically after failures",
+    "correct the job, then run tocsin job resume {job}",
+    about_job=True,
+)
 NOT_GRANTED = Kind(
     "not_granted",
     "queue {subject} is not granted to the namespace of some jobs",

@@ -22,7 +22,11 @@ Group = job_pb2.ListStallsResponse.Group
 
 
 def suspects(state: State) -> Iterator[str | None]:
-    """The jobs that have waiting runs or a broken upstream job, with repeats. None is a pause."""
+    """The jobs that have waiting runs, a hold or a broken upstream job.
+
+    A job may be repeated. None lets the caller yield to the event loop.
+    """
+    yield from list(state.pauses)
     few_wait = len(state.waiting) < len(state.run_indexes)
     for own in list((state.waiting if few_wait else state.run_indexes).values()):
         yield own.name if own.pending or own.active else None

@@ -6,6 +6,8 @@ import { refresh } from "./live.js";
 const requestIds = new Map();
 
 async function call(rpc, body) {
+  // An older leader would ignore these fields.
+  if (body.hold || body.skip || body.resumeTime) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
@@ -16,22 +18,37 @@ async function call(rpc, body) {
   return answer;
 }
 
-function confirmed(question, names = []) {
+// The request fields that the dialog's options set.
+function chosen() {
+  const fields = {};
+  for (const input of $$("#options [name]")) {
+    const value = input.type === "checkbox" ? input.checked : input.value.trim();
+    if (value) fields[input.name] = input.name === "resumeTime" ? new Date(Date.now() + value * 3600e3).toISOString() : value;
+  }
+  return fields;
+}
+
+// Resolves to the chosen fields, or to null if the user goes back.
+function confirmed(question, names = [], rpc = "") {
   const dialog = $("#confirm");
+  const options = $(`template[data-options="${rpc}"]`);
+  $("#options").replaceChildren(options?.content.cloneNode(true) ?? "");
+  $("#options").hidden = !options;
   $("#question").textContent = question;
   $("#affected").replaceChildren(...names.map((name) => Object.assign(document.createElement("li"), { textContent: name })));
   $("#affected").hidden = !names.length;
   dialog.returnValue = "";
   dialog.showModal();
-  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
+  return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes" ? chosen() : null)));
 }
 
 on("click", "[data-rpc]:not([aria-busy])", async (button) => {
   const { rpc, body, confirm, done, then } = button.dataset;
-  if (confirm && !(await confirmed(confirm))) return;
+  const fields = confirm ? await confirmed(confirm, [], rpc) : {};
+  if (!fields) return;
   button.setAttribute("aria-busy", "true");
   try {
-    const { run } = await call(rpc, JSON.parse(body));
+    const { run } = await call(rpc, { ...JSON.parse(body), ...fields });
     document.dispatchEvent(new Event("saved"));
     if (run || then) return location.assign(then || `/runs/${run.name}`);
     toast(done);
@@ -43,6 +60,13 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
     else toast(error.message, "failed");
   }
   button.removeAttribute("aria-busy");
+});
+
+// Enter in a text field would otherwise press the dialog's first button, which is Back.
+on("keydown", "#options input[type=text]", (input, event) => {
+  if (event.key !== "Enter") return;
+  event.preventDefault();
+  $("#confirm").close("yes");
 });
 
 const selected = (kind) => $$("[name=selected]:checked").filter((box) => !kind || box.dataset.kind === kind);
@@ -66,11 +90,12 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   const { bulk: rpc, noun, body, only, confirm, done } = button.dataset;
   const counted = ({ length }) => `${length} ${noun}${length === 1 ? "" : "s"}`;
   const boxes = selected(only);
-  if (!(await confirmed(confirm.replace("%s", counted(boxes)), boxes.map((box) => box.value)))) return;
+  const fields = await confirmed(confirm.replace("%s", counted(boxes)), boxes.map((box) => box.value), rpc);
+  if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];
   const apply = (box) =>
-    call(rpc, { ...JSON.parse(body), ...(noun === "run" ? { names: [box.value] } : { name: box.value }) }).then(
+    call(rpc, { ...JSON.parse(body), ...fields, ...(noun === "run" ? { names: [box.value] } : { name: box.value }) }).then(
       () => (box.checked = false),
       (error) => errors.push(`${box.value}: ${error.message}`),
     );
