@@ -38,6 +38,7 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
 VARIABLES = {
     "TOCSIN_CREDENTIALS": "The default for `--credentials`.",
     "TOCSIN_ENDPOINTS": "The default for `--endpoints`.",
+    "TOCSIN_WEB_URLS": "URLs for run logs, separated by commas, in place of the nodes' own.",
     "TOCSIN_DEBUG": "Any non-empty value makes a failed command also print its Python traceback.",
 }
 

@@ -14,9 +14,11 @@ HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head a
 TAIL_BYTES = 32 * 1024 * 1024
 CHUNK_BYTES = 512 * 1024  # per request
 POLL_S = 0.25  # between reads that find nothing new
+HANDOVER_MAX_S = 3600.0  # for a removed node to copy its logs to the members
 
 APPEND_PATH = "/v1/logs/append"
 READ_PATH = "/v1/logs/read"
+IDENTITY_PATH = "/v1/logs/member/identity"
 
 
 def find_attempt(run: run_pb2.Run, number: int = 0, token: int = 0) -> run_pb2.Attempt | None:

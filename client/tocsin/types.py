@@ -1113,6 +1113,7 @@ class Member:
         replication_fault: Why it is not storing the log. Empty if no fault is known.
         learner: It receives the log, but is not counted in the quorum.
         join_progress: What a learner or rejoining node is waiting for.
+        web_url: Where it serves run logs. Empty if it stores none.
     """
 
     id: str
@@ -1127,6 +1128,7 @@ class Member:
     replication_fault: str = ""
     learner: bool = False
     join_progress: str = ""
+    web_url: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -49,6 +49,18 @@ def test_removing_a_member_asks_only_on_a_terminal(monkeypatch, terminal, option
     assert (_plan.QUESTION in result.stderr) == (answer is not None)
 
 
+@pytest.mark.parametrize(("options", "unused"), [([], 0), (["--no-wait"], 4)])
+def test_a_removal_waits_for_the_handover_of_run_logs(monkeypatch, options, unused):
+    client, answers = Members(), [False, True, True, True]
+    client.members[1] = replace(client.members[1], web_url="https://b.example:7104")
+    monkeypatch.setattr("tocsin.cli.member._serves_logs", lambda *_: answers.pop())
+    monkeypatch.setattr("tocsin.cli.member.POLL_S", 0)
+    result = remove(client, "n2", *options)
+    assert (result.exit_code, len(answers)) == (0, unused)
+    assert "plan: copy the run logs of n2 to the other members" in result.stderr
+    assert ("let n2 run until it exits" in result.stderr) == bool(options)
+
+
 def test_a_repeated_removal_does_not_ask_again(monkeypatch):
     monkeypatch.setattr(_plan, "on_terminal", lambda: True)
     client = Members()

@@ -1,4 +1,7 @@
-"""Follows the membership page through 1, 3, 5 and 3 nodes, with one client and one worker."""
+"""Follows the membership page through 1, 3, 5 and 3 nodes, with one client and one worker.
+
+Afterwards it reads the earlier run logs, also from a host that cannot resolve the nodes' names.
+"""
 
 import json
 import shlex
@@ -25,6 +28,19 @@ async def record(context):
     print(context.run, file=started)
 
 worker.run()
+"""
+WRITE_LOGS = """
+import tocsin
+with tocsin.Client(timeout=60) as client:
+    for run in [client.trigger("chatty") for _ in range(6)]:
+        print(run.wait(timeout=50).name)
+"""
+READ_LOGS = """
+import sys, tocsin
+expected = "".join(f"{number}\\n" for number in range(1, 20001)).encode()
+with tocsin.Client() as client:
+    for run in sys.argv[1:]:
+        assert b"".join(map(bytes, client.read_log(run))) == expected, run
 """
 
 
@@ -77,6 +93,39 @@ class Operator:
         return leader
 
 
+def write_logs(host):
+    """Returns runs whose logs are far longer than an excerpt, once they are uploaded."""
+    runs = host.run(f"python -c {shlex.quote(WRITE_LOGS)}").stdout.split()
+    until("the logs are stored", lambda: not host.run(read_logs(runs), check=False).returncode)
+    return runs
+
+
+def read_logs(runs):
+    return f"python -c {shlex.quote(READ_LOGS)} {' '.join(runs)}"
+
+
+def check_from_outside(operator, runs):
+    network, nodes = operator.network, [host for host, _ in operator.nodes.values()]
+    outside, balancer = network.add("outside.example"), network.add("lb.example")
+    balancer.start_load_balancer(nodes)
+    network.copy(operator.host.home / "prod/admin.cred", "outside.example:admin.cred")
+    outside.env["TOCSIN_CREDENTIALS"] = "admin.cred"
+    (outside.home / "hosts").write_text(f"{balancer.address} lb.example\n")
+    documented = block("operations/failover.md", "TOCSIN_WEB_URLS")
+    for number, host in enumerate(nodes, 1):
+        documented = documented.replace(f"localhost:7{number}0", f"{host.address}:710")
+    commands = [line for line in documented.splitlines() if line.startswith("tocsin")]
+    balanced = "\n".join(["export TOCSIN_ENDPOINTS=lb.example:7102", "rm *.tocsin", *commands])
+    for script in (documented, balanced):
+        done = outside.run(f"mount --bind hosts /etc/hosts\n{script}\n{read_logs(runs)}")
+        print(done.stdout)
+        assert "quorum 3/3" in done.stdout
+    tunnel = f"mount --bind hosts /etc/hosts; export TOCSIN_ENDPOINTS={nodes[0].address}:7102"
+    done = outside.run(f"{tunnel}; tocsin cluster backup one; tocsin cluster status", check=False)
+    assert (done.returncode, (outside.home / "one").exists()) == (8, True)
+    assert "up, but not reachable from here" in done.stdout
+
+
 def lines(path):
     return path.read_text().splitlines() if path.exists() else []
 
@@ -92,6 +141,9 @@ def test_every_founder_is_replaced_under_load(network):
     network.copy(admin.home / "prod/admin.cred", "app.example:app.cred")
     app.env["TOCSIN_CREDENTIALS"] = "app.cred"
     worker, client = (app.start(f"python -c {shlex.quote(code)}") for code in (WORKER, LOAD))
+    admin.run("tocsin job create chatty --overlap allow --command 'seq 20000'")
+    app.start("tocsin worker shell")
+    logged = write_logs(admin)
     phases = []
 
     def begin(phase):
@@ -105,11 +157,14 @@ def test_every_founder_is_replaced_under_load(network):
         for node in pair:
             operator.add(node)
         operator.check_members()
+        logged += write_logs(admin)
 
     begin("shrinking")
     removed = [operator.remove("n1"), operator.remove("n2")]
     assert [process.wait(PATIENCE_S) for process in removed] == [0, 0]
-    dead = operator.check_members()
+    dead = "n3"  # the last of the first three
+    transfer = f"tocsin cluster leader transfer {dead}"
+    until("n3 leads", lambda: admin.run(transfer, check=False) and operator.check_members() == dead)
 
     begin("replacing a dead leader")
     host, process = operator.nodes[dead]
@@ -136,10 +191,12 @@ def test_every_founder_is_replaced_under_load(network):
     names = sorted(run["name"] for run in until("all runs succeed", finished))
     acked = dict(map(str.split, lines(app.home / "acked")))
     assert [name for name in names if "/load/" in name] == sorted(acked)
-    assert sorted(lines(app.home / "started")) == names
+    assert sorted(lines(app.home / "started") + logged) == names
     assert {int(audit["faultCount"]) for audit in admin.json("tocsin job audit")} == {0}
     assert worker.poll() is None
     assert list(json.loads((app.home / "app.cred").read_text())["endpoints"]) == ["n1"]
+    admin.run(read_logs(logged))
+    check_from_outside(operator, logged)
     print(f"{len(acked)} writes, {len(names)} runs")
     writes = list(pairwise(map(float, acked.values())))
     for (phase, start), (_, end) in pairwise(phases):

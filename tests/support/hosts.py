@@ -98,9 +98,11 @@ class Host:
         self._network.processes.append(process)
         return process
 
-    def start_load_balancer(self) -> None:
-        """Starts HAProxy with the documented configuration."""
+    def start_load_balancer(self, hosts: Iterable[Host] = ()) -> None:
+        """Starts HAProxy with the documented configuration, or with three other hosts."""
         config = FAILOVER_PAGE.read_text().split("```haproxy\n")[1].split("```")[0]
+        for letter, host in zip("abc", hosts, strict=False):
+            config = config.replace(f" {letter}.example", f" {host.name}")
         (self.home / "haproxy.cfg").write_text(config)
         self.start("haproxy -db -f haproxy.cfg")
 

@@ -107,6 +107,7 @@ def from_member(message: cluster_pb2.Member) -> Member:
         replication_fault=message.replication_fault,
         learner=message.learner,
         join_progress=message.join_progress,
+        web_url=message.web_url,
     )
 
 

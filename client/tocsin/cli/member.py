@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._runlog import HANDOVER_MAX_S, IDENTITY_PATH
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._bridge import new_node
 from tocsin.cli._json import as_json
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.errors import ApiError
 from tocsin.types import Member
 
 if TYPE_CHECKING:
@@ -73,24 +76,49 @@ def add(settings: Settings, /, *, node_id: str, host: str, wait: bool) -> None:
 
 @member.command(short_help="Remove a node permanently.")
 @click.argument("node_id", metavar="ID", shell_complete=_complete.nodes)
+@click.option("--no-wait", is_flag=True, help="Do not wait for the handover of run logs.")
 @_plan.yes_option
 @global_options
 @pass_settings
-def remove(settings: Settings, /, *, node_id: str, yes: bool) -> None:
+def remove(settings: Settings, /, *, node_id: str, no_wait: bool, yes: bool) -> None:
     """Remove a node, whether or not it is running. Its id can never be used again.
 
-    The command prints its plan, and asks on a terminal. A leader hands over first, and a running
-    node exits. The change is refused unless a majority of the remaining voters is up to date.
-    Repeating the command is safe.
+    The command prints its plan, and asks on a terminal. A running node copies its run logs to the
+    other members, which the command waits for, and then exits. The change is refused unless a
+    majority of the remaining voters is up to date. Repeating the command is safe.
 
     \b
     Examples:
       tocsin cluster member remove n1
     """
     with settings.client() as client:
-        _plan.review(_removal_steps(node_id, client.list_members()), yes=yes)
+        members = client.list_members()
+        _plan.review(_removal_steps(node_id, members), yes=yes)
+        url = next((each.web_url for each in members if each.id == node_id and each.reachable), "")
+        waits = bool(url) and not no_wait and _serves_logs(settings, url)
         client.remove_member(node_id)
+        if waits:
+            _output.note(f"waiting for {node_id} to hand over its run logs")
+            deadline = time.monotonic() + HANDOVER_MAX_S
+            while _serves_logs(settings, url) and time.monotonic() < deadline:
+                time.sleep(POLL_S)
+        elif url:
+            _output.note(f"note: let {node_id} run until it exits, so that no run logs are lost")
         _show(settings, client.list_members())
+
+
+def _serves_logs(settings: Settings, url: str) -> bool:
+    """Whether a node's web process answers. It exits when its handover has ended."""
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+    from tocsin._transport.web import WebClient  # noqa: PLC0415
+
+    file = resolve(settings.target, settings.credentials).credentials
+    with contextlib.closing(WebClient(settings.timeout_s)) as web:
+        try:
+            web.post(url, IDENTITY_PATH, {}, token="", ca=file.current().ca if file else "")
+        except ApiError:
+            return False
+    return True
 
 
 def _removal_steps(node_id: str, members: Sequence[Member]) -> list[str]:
@@ -103,10 +131,15 @@ def _removal_steps(node_id: str, members: Sequence[Member]) -> list[str]:
     voters = [each for each in members if each is not leaving and not each.learner]
     names = ", ".join(each.id + ("" if each.reachable else " (down)") for each in voters)
     spare = max(0, sum(each.reachable for each in voters) - len(voters) // 2 - 1)
-    return [
+    steps = [
         f"remove {node_id} ({state}, {leaving.raft_address}); its id can never be used again",
         f"voters afterwards: {names or 'none'}; further failures tolerated: {spare}",
     ]
+    if leaving.web_url and leaving.reachable:
+        steps.append(f"copy the run logs of {node_id} to the other members")
+    elif leaving.web_url:
+        steps.append(f"lose any run logs that only {node_id} has; copy the others again")
+    return steps
 
 
 def _until_voter(client: Client, node_id: str) -> Sequence[Member]:

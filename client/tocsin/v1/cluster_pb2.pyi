@@ -59,6 +59,7 @@ class Member(_message.Message):
     REPLICATION_FAULT_FIELD_NUMBER: _builtins.int
     LEARNER_FIELD_NUMBER: _builtins.int
     JOIN_PROGRESS_FIELD_NUMBER: _builtins.int
+    WEB_URL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The node ID in `cluster.yaml`."""
     raft_address: _builtins.str
@@ -79,6 +80,8 @@ class Member(_message.Message):
     """It receives the log, but is not counted in the quorum."""
     join_progress: _builtins.str
     """What a learner or rejoining node is waiting for. Set only by the leader."""
+    web_url: _builtins.str
+    """Where it serves run logs. Empty if it stores none."""
     @_builtins.property
     def clock_skew(self) -> _duration_pb2.Duration:
         """Its wall clock minus cluster time. Unset if it could not be measured."""
@@ -102,10 +105,11 @@ class Member(_message.Message):
         replication_fault: _builtins.str = ...,
         learner: _builtins.bool = ...,
         join_progress: _builtins.str = ...,
+        web_url: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["clock_skew", b"clock_skew"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "join_progress", b"join_progress", "learner", b"learner", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "replication_fault", b"replication_fault", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api_address", b"api_address", "clock_skew", b"clock_skew", "id", b"id", "join_progress", b"join_progress", "learner", b"learner", "match_index", b"match_index", "raft_address", b"raft_address", "reachable", b"reachable", "replication_fault", b"replication_fault", "role", b"role", "tzdata_version", b"tzdata_version", "unfit_reasons", b"unfit_reasons", "web_url", b"web_url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

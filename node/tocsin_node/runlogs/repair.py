@@ -20,6 +20,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
+from tocsin._runlog import HANDOVER_MAX_S
 from tocsin._transport.credentials import new_token, token_hash
 from tocsin.errors import ApiError, NotAllowed, Unavailable
 from tocsin_node.clock.clocks import HostClock
@@ -39,7 +40,6 @@ RETRY_S = 60.0  # after a pass in which a call failed
 ABSENT_S = 600.0  # until then, a silent member is assumed to keep its copies
 SETTLE_S = 2.0  # after a removal, for uploads that were already on their way here
 HANDOVER_STALL_S = 30.0  # without progress
-HANDOVER_MAX_S = 3600.0
 IDENTITY_S = 1.0  # how long a member's published hash is reused
 
 log = logging.getLogger(__name__)

@@ -98,13 +98,14 @@ class MemberMethods:
     def _members(self, leader_id: str | None) -> list[cluster_pb2.Member]:
         engine = self._replica.engine
         members, peers = engine.members, {peer.id: peer for peer in engine.peer_status()}
-        found = []
+        found, stores = [], log_stores(self._replica)
         for node_id in members:
             proto = cluster_pb2.Member(
                 id=node_id,
                 raft_address=members[node_id].address,
                 api_address=members.addresses("api")[node_id],
                 learner=node_id not in members.voters,
+                web_url=stores.get(node_id, ""),
             )
             found.append(proto)
             if (skew_ms := self._replica.clock.skew_ms(node_id)) is not None:

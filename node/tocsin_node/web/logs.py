@@ -20,7 +20,7 @@ from starlette.routing import Route
 
 from tocsin._display import Renderer
 from tocsin._log_chunk import LogChunk
-from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, POLL_S, READ_PATH
+from tocsin._runlog import APPEND_PATH, CHUNK_BYTES, IDENTITY_PATH, POLL_S, READ_PATH
 from tocsin.errors import Overloaded, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.core import shares
@@ -259,7 +259,7 @@ ROUTES = [
     _call(MEMBER_PATH + "put", Chunk, ClusterLogs.put),
     _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
     _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
-    Route(MEMBER_PATH + "identity", _identity, methods=["POST"]),
+    Route(IDENTITY_PATH, _identity, methods=["POST"]),
     _repair_call("inventory", Survey, Repair.inventory),
     _repair_call("copy", Copy, Repair.copy),
 ]
