@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -152,6 +153,9 @@ def test_sharing_a_queue_prints_a_plan_once(sh):
 
 def test_a_paused_restore_runs_nothing_until_it_is_reviewed(sh):
     sh("tocsin access onboard red && tocsin queue pause other --note mine")
+    until = f"{datetime.now(UTC) + timedelta(hours=1):%Y-%m-%dT%H:%M:%SZ}"
+    sh(f"tocsin queue pause red --until {until}")  # It would end by itself, without a review.
+    sh("tocsin access grant ops --queue other && tocsin job create ops/a --queue other --command x")
     sh("tocsin job create red/once --queue red --command \"echo ran >> '$PWD/ran'\"")
     run = sh("tocsin job trigger red/once -o name && tocsin cluster backup saved").split()[0]
     sh.scratch.kill("n1")

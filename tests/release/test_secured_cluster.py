@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.support.cluster import PATIENCE_S, Cluster
-from tests.support.released import RELEASES
+from tests.support.released import RELEASES, extract
 from tocsin import AsyncClient, NotAllowed
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
@@ -102,16 +102,43 @@ async def test_the_folders_keep_their_members_access_rules_and_logs(cluster):
     assert "removed" in scratch.tail("n1")
 
 
-async def test_the_backup_restores_with_its_access_rules(cluster):
+def restore_n2(cluster, *flags):
     scratch = cluster.scratch
     document = yaml.safe_load(scratch.config.read_text())
     document["nodes"] = [node for node in document["nodes"] if node["id"] == "n2"]
     scratch.config_of("n2").write_text(yaml.safe_dump(document))
     shutil.rmtree(scratch.config_of("n2").with_name("data"))
-    output(cluster, "restore", scratch.folder / "backup.tocsin", "-c", scratch.config_of("n2"))
+    backup = scratch.folder / "backup.tocsin"
+    output(cluster, "restore", backup, "-c", scratch.config_of("n2"), *flags)
     scratch.start_node("n2")
+
+
+async def test_the_backup_restores_with_its_access_rules(cluster):
+    scratch = cluster.scratch
+    restore_n2(cluster)
     async with scratch.client("billing-editor.cred") as editor:
         with pytest.raises(NotAllowed, match="suspended"):
             await editor.get_job("billing/report")
     output(cluster, "access", "apply", "-f", scratch.folder / "access.yaml")
+    await assert_data_and_access(cluster)
+
+
+async def test_a_worker_of_the_release_waits_through_a_paused_restore(cluster, release, tmp_path):
+    scratch = cluster.scratch
+    restore_n2(cluster, "--paused")
+    (tmp_path / "source").mkdir()
+    scratch.environment["worker"] = extract(tmp_path / "source", release.commit) | {
+        "TOCSIN_CREDENTIALS": str(scratch.folder / "billing-worker.cred")
+    }
+    scratch.start("worker", ["-m", "tocsin", "worker", "shell", "--queue", "billing"])
+
+    async def logs(text):
+        assert "worker" not in scratch.dead(), scratch.tail("worker")
+        return text in scratch.tail("worker", 100)
+
+    # It warns after 10 s without a session, and would exit after two final errors.
+    await cluster.until("the worker waits", lambda: logs("no leader for"))
+    output(cluster, "token", "reactivate", "--suspended", "--yes")
+    await cluster.until("the worker connects", lambda: logs("connected to"))
+    assert "billing" in output(cluster, "cluster", "resume", "--yes", "-o", "name").split()
     await assert_data_and_access(cluster)

@@ -6,7 +6,7 @@ import asyncio
 from itertools import islice
 
 from tocsin_node.core.command import PauseGate, RequestKey
-from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.model import ScopeKind, ScopeLimits
 from tocsin_node.replica import Replica
 
 # `tocsin cluster resume` recognizes these queues by this exact text, and leaves other pauses alone.
@@ -28,7 +28,12 @@ async def pause_queues(replica: Replica) -> None:
     commands = (
         PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, PAUSE_NOTE)
         for name in sorted(used)
-        if (gate := state.gates.get((ScopeKind.QUEUE, name))) is None or not gate.paused
+        if not _stays_paused(state.gates.get((ScopeKind.QUEUE, name)))
     )
     while batch := list(islice(commands, PAUSED_AT_ONCE)):
         await replica.execute_many(batch, reserved=True)
+
+
+def _stays_paused(gate: ScopeLimits | None) -> bool:
+    """A pause with an end time is replaced, or its runs would start without a review."""
+    return gate is not None and gate.paused and not gate.until_ms
