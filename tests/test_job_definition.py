@@ -82,7 +82,14 @@ SAMPLES = {
     "labels": {"labels": {"team": "pay"}},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
     "calendars": {"exclusions": ["team/holidays"], "on_excluded": "ON_EXCLUDED_NEXT"},
-    "notify": {"notify": {"events": ["EVENT_KIND_RECOVERED"], "jobs": ["team/first"]}},
+    "notify": {
+        "notify": {
+            "events": ["EVENT_KIND_RECOVERED"],
+            "jobs": ["team/first"],
+            "after_failures": 3,
+            "summary": "79s",
+        }
+    },
 }
 
 # Parts of a stored definition that the leader fills in when it plans the job.

@@ -177,6 +177,9 @@ class EventKind(enum.StrEnum):
         ALERT_CLEARED: A run succeeded and cleared that alert.
         OVERDUE: A run has not finished within `finish_within`, or was skipped.
         AUTO_PAUSED: The job was paused because of `pause_after_failures`.
+        ALARM_RAISED: The cluster has a new alarm. Only an admin can subscribe to it.
+        ALARM_CLEARED: The last alarm of a kind has ended. Only an admin can subscribe to it.
+        SUMMARY: Several events, collected because of `Notify.summary`. It cannot be subscribed to.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -187,6 +190,9 @@ class EventKind(enum.StrEnum):
     ALERT_CLEARED = "ALERT_CLEARED"
     OVERDUE = "OVERDUE"
     AUTO_PAUSED = "AUTO_PAUSED"
+    ALARM_RAISED = "ALARM_RAISED"
+    ALARM_CLEARED = "ALARM_CLEARED"
+    SUMMARY = "SUMMARY"
 
 
 class AttemptOutcome(enum.StrEnum):
@@ -298,12 +304,18 @@ class Notify:
     """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: The kinds of event. If empty, all except ATTEMPT_FAILED.
+        events: The kinds of event. If empty, all except ATTEMPT_FAILED and alarms.
         jobs: Jobs in the subscription's namespace. If empty, all of them.
+        after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
+            a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
+        summary: The least time between deliveries, 1 s to 1 day. The events in between arrive as a
+            SUMMARY. Not for webhooks and commands.
     """
 
     events: Sequence[EventKind | str] = ()
     jobs: Sequence[str] = ()
+    after_failures: int = 0
+    summary: timedelta | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
@@ -316,7 +328,8 @@ class Event:
 
     Attributes:
         kind: What happened.
-        job: The affected job.
+        job: The affected job, or the subscription for SUMMARY. Empty for an alarm, whose kind and
+            text are in `error_kind` and `error_message`.
         job_uid: The job's `uid`, which distinguishes it from a deleted job of the same name.
         run: The affected run. Empty for ALERT_RAISED.
         log_index: The log index of the entry that caused the event.
@@ -326,6 +339,10 @@ class Event:
         fencing_token: The fencing token of its last attempt, or 0.
         error_kind: The kind of error, if the attempt failed.
         error_message: The error message as plain text. Over 1,024 characters, its middle is cut.
+        failure_streak: For DEAD_LETTER, the job's failed runs in a row, including this one. For
+            RECOVERED, the number that the success ended.
+        events: For SUMMARY, its events, oldest first, each with the end of its error message.
+        dashboard_url: The address of the dashboard, if a node serves one. Set only in a handler.
     """
 
     kind: EventKind
@@ -339,6 +356,9 @@ class Event:
     fencing_token: int = 0
     error_kind: str = ""
     error_message: str = ""
+    failure_streak: int = 0
+    events: Sequence[Event] = ()
+    dashboard_url: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

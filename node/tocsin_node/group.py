@@ -10,6 +10,7 @@ from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
 from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.alarm_events import AlarmEvents
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.bulk import Wide
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
@@ -90,6 +91,7 @@ class RaftGroup:
                 ticker,
                 Watchdog(self.replica),
                 TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+                AlarmEvents(self.replica),
                 Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 JobCleaner(self.replica),
                 Backfills(self.replica),

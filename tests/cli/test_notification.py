@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
-from tocsin import Client, EventKind, Job, Notify
+from tocsin import Client, EventKind, InvalidArgument, Job, Notify
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster
@@ -80,6 +81,7 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
     assert shown["notify"] == {
         "events": ["EVENT_KIND_RECOVERED"],
         "jobs": ["default/a", "default/b"],
+        "afterFailures": 0,
     }
     assert "events           recovered" in tocsin("job", "get", "ops").stdout
     for action in ("get", "delete", "test"):
@@ -172,3 +174,32 @@ def test_a_test_says_how_it_ended(tocsin: Tocsin, client: Client, cluster: Clust
     waiting = tocsin("notification", "test", "ops", "--wait-timeout", "1s")
     assert waiting.exit_code == 12
     assert "is not delivered yet" in waiting.stdout
+
+
+def test_streaks_and_summaries_survive_export_and_apply(tocsin: Tocsin, client: Client) -> None:
+    options = ("--destination", "team", "--after-failures", 3, "--summary", "5m")
+    made = tocsin("notification", "create", "chat", *options)
+    assert "(once per streak of 3, summary every 5m)" in made.stdout, made.stderr
+    exported = tocsin("job", "export", "chat").stdout
+    assert "notify_after_failures: 3\n" in exported
+    tocsin.file.write_text(exported.replace("notify_summary: 5m", "notify_summary: 1h"))
+    assert tocsin("job", "apply", "-f", tocsin.file).exit_code == 0
+    assert client.get_job("chat").notify == Notify(MOST, (), 3, timedelta(hours=1))
+    refused = tocsin("notification", "create", "hook", "--webhook", URL, "--summary", "5m")
+    assert (refused.exit_code, "--summary needs --destination" in refused.stderr) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("notify", "field"),
+    [
+        (Notify(summary=timedelta(minutes=1)), "summary: .* webhook or command"),
+        (Notify(summary=timedelta(days=2)), "summary"),
+        (Notify(["SUMMARY"]), "events"),
+        (Notify(after_failures=10_001), "after_failures"),
+        (Notify(["ALERT_RAISED"], after_failures=2), "after_failures"),
+    ],
+)
+def test_options_that_cannot_work_are_refused(client: Client, notify: Notify, field: str) -> None:
+    payload = NotifyPayload(webhook=Webhook(url=URL)).to_json_bytes()
+    with pytest.raises(InvalidArgument, match=f"notify.{field}"):
+        client.create_job(Job(name="hook", handler="notify", payload=payload, notify=notify))

@@ -9,6 +9,7 @@ import pytest
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
+    RELEASED_EVENTS,
     After,
     Cause,
     EventKind,
@@ -25,7 +26,7 @@ from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
 
 JOB, OTHER, SUB = "team/job", "team/other", "team/pager"
-ALL = tuple(sorted(EventKind))
+ALL = tuple(sorted(RELEASED_EVENTS))
 
 
 def subscribe(

@@ -155,6 +155,7 @@ OpenSession                        | = | = | = | = | = | = | = | =
 CloseSession                       | = | = | = | = | = | = | = | =
 RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
+ReportAlarms                       | again | again | again | again | again | again | again | again
 SetByteLimits                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
@@ -550,6 +551,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "CloseSession": lambda m: c.CloseSession(m.request(), "a"),
     "RecordAction": lambda m: c.RecordAction(m.request(), "n1"),
     "UseSchema": lambda m: c.UseSchema(1),
+    "ReportAlarms": lambda m: c.ReportAlarms("clock", 1, "off"),
     "SetByteLimits": lambda m: c.SetByteLimits(ByteLimits(2**20, 2**20, 2**20)),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

@@ -13,11 +13,10 @@ from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
-    DEFAULT_EVENTS,
+    RELEASED_EVENTS,
     After,
     AttemptOutcome,
     Condition,
-    EventKind,
     Job,
     JobSpec,
     Limits,
@@ -71,7 +70,7 @@ class Twins:
         if self.chance.random() < 0.5:
             self.many = restore(snapshot(self.many))
         if self.chance.random() < 0.5:
-            spec = JobSpec("tell", notify=Notify((EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)))
+            spec = JobSpec("tell", notify=Notify(RELEASED_EVENTS))
             plan = c.Plan(self.now_ms, None, None)
             self.apply([c.CreateJob(c.RequestKey("told", b""), "default/told", spec, (), plan)])
 

@@ -14,7 +14,7 @@ from tests.properties.world import World
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     FINAL_STATES,
-    OPT_IN_EVENTS,
+    RELEASED_EVENTS,
     AttemptOutcome,
     EventKind,
     Job,
@@ -34,8 +34,6 @@ STEPS = 400
 SEEDS = [int(os.environ["TOCSIN_SEED"])] if "TOCSIN_SEED" in os.environ else list(range(150))
 BOUND = 4
 
-KINDS = tuple(kind for kind in EventKind if kind not in OPT_IN_EVENTS)
-
 
 class Told(World):
     """Some jobs are subscriptions; after each entry it is known what they had to be told."""
@@ -51,7 +49,7 @@ class Told(World):
         spec = super().spec()
         if self.dice.random() < 0.7:
             return spec
-        kinds = self.dice.sample(KINDS, self.dice.randrange(1, 6))
+        kinds = self.dice.sample(RELEASED_EVENTS, self.dice.randrange(1, 6))
         watched = [f"default/j{n}" for n in range(4) if self.dice.random() < 0.5]
         jobs = tuple(watched) if self.dice.random() < 0.5 else ()
         return replace(
@@ -206,4 +204,4 @@ def test_histories_reach_every_kind_of_event_and_the_bound() -> None:
     kinds: Counter[str] = Counter()
     for seed in range(30):
         kinds += play(seed).kinds
-    assert {*map(str, KINDS), "dropped"} <= kinds.keys()
+    assert {*map(str, RELEASED_EVENTS), "dropped"} <= kinds.keys()

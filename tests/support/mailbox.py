@@ -9,7 +9,7 @@ from tocsin_node.runtime.ports import free_ports
 
 
 @contextmanager
-def mailbox():
+def mailbox(refused=()):
     """Yields the server's Apprise URL and the list of envelopes that it receives."""
     received = []
 
@@ -17,9 +17,15 @@ def mailbox():
         received.append(envelope)
         return "250 OK"
 
+    async def recipient(server, session, envelope, address, options):
+        if address in refused:
+            return "550 No such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     (port,) = free_ports(1)
     server = Controller(
-        SimpleNamespace(handle_DATA=accept),
+        SimpleNamespace(handle_DATA=accept, handle_RCPT=recipient),
         "127.0.0.1",
         port,
         ready_timeout=30,

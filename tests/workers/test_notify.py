@@ -129,6 +129,7 @@ def test_a_webhook_gets_the_event_signed_with_the_secret_that_it_names(site: Sit
         "attempt": 3,
         "max_attempts": 3,
         "fencing_token": "6",
+        "failure_streak": 0,
         "error": {"kind": "Boom", "message": "it went\nwrong"},
     }
 

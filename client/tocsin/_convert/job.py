@@ -106,6 +106,9 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         message.notify.jobs.extend(job.notify.jobs)
         for kind in job.notify.events:
             message.notify.events.append(to_enum(run_pb2.EventKind, EventKind(kind)))
+        message.notify.after_failures = job.notify.after_failures
+        if job.notify.summary is not None:
+            message.notify.summary.CopyFrom(wire_duration(job.notify.summary))
     if job.retry_policy is not None:
         message.retry_policy.CopyFrom(_to_retry_policy(job.retry_policy))
 
@@ -235,7 +238,8 @@ def from_job(message: job_pb2.Job) -> Job:
 
 def _from_notify(message: job_pb2.Job) -> Notify:
     kinds = (from_enum(run_pb2.EventKind, kind, EventKind) for kind in message.notify.events)
-    return Notify(tuple(kinds), tuple(message.notify.jobs))
+    summary = optional_duration(message.notify, "summary")
+    return Notify(tuple(kinds), tuple(message.notify.jobs), message.notify.after_failures, summary)
 
 
 def to_on_excluded(value: OnExcluded) -> Any:

@@ -63,9 +63,10 @@ def from_run(message: run_pb2.Run) -> Run:
 
 def optional_event(message: run_pb2.Run | worker_pb2.Assignments.Item) -> Event | None:
     """What a run of a subscription tells of; None for other runs."""
-    if not message.HasField("event"):
-        return None
-    event = message.event
+    return _from_event(message.event) if message.HasField("event") else None
+
+
+def _from_event(event: run_pb2.Event) -> Event:
     return Event(
         kind=from_enum(run_pb2.EventKind, event.kind, EventKind),
         job=event.job,
@@ -78,6 +79,9 @@ def optional_event(message: run_pb2.Run | worker_pb2.Assignments.Item) -> Event 
         fencing_token=event.fencing_token,
         error_kind=event.error_kind,
         error_message=event.error_message,
+        failure_streak=event.failure_streak,
+        events=tuple(map(_from_event, event.events)),
+        dashboard_url=event.dashboard_url,
     )
 
 

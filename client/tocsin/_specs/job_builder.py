@@ -158,7 +158,8 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         if payload:
             check_json(payload)
         # A handler of one's own may well be called notify; the stock one is for subscriptions.
-        if handler != NOTIFY_HANDLER or options["notify_on"] or options["notify_job"]:
+        subscribes = any(value for key, value in options.items() if key.startswith("notify_"))
+        if handler != NOTIFY_HANDLER or subscribes:
             check_stock(handler, payload)
     return handler, payload
 

@@ -418,7 +418,7 @@ ATTRIBUTE_FIELDS = (
     *EXCLUSION_FIELDS,
     Field(
         "notify_on",
-        Choice(EventKind),
+        Choice(EventKind, without=(EventKind.SUMMARY,)),
         "Run on this event from a job in the same namespace; see `tocsin notification`.",
         attribute="notify.events",
         repeated=True,
@@ -430,6 +430,20 @@ ATTRIBUTE_FIELDS = (
         attribute="notify.jobs",
         repeated=True,
         completes="jobs",
+    ),
+    Field(
+        "notify_after_failures",
+        Number(1, 10_000),
+        "Run once per streak of failures, when N runs of a job have failed in a row.",
+        attribute="notify.after_failures",
+        default="on every failure",
+    ),
+    Field(
+        "notify_summary",
+        DURATION,
+        "Collect events into one summary for each such interval. Not for webhooks and commands.",
+        attribute="notify.summary",
+        default="no summaries",
     ),
     Field(
         "labels",

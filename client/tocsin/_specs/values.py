@@ -70,10 +70,11 @@ class Choice:
     """A member of an enumeration, except the first, which means "not set"."""
 
     members: type[enum.StrEnum]
+    without: tuple[enum.StrEnum, ...] = ()
 
     @property
     def names(self) -> list[str]:
-        return [member.lower() for member in self.members][1:]
+        return [member.lower() for member in self.members if member not in self.without][1:]
 
     def parse(self, text: str) -> enum.StrEnum:
         if text.casefold() not in self.names:

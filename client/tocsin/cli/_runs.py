@@ -51,8 +51,14 @@ def _event_fields(run: Run) -> list[tuple[str, str]]:
     event = run.event
     if event is None:
         return []
-    about = event.run or event.job
-    return [("event", f"{event.kind.lower()} of {about}, log index {event.log_index}")]
+    return [
+        (
+            "event",
+            f"{each.kind.lower()} of {each.run or each.job or each.error_kind}, "
+            f"log index {each.log_index}",
+        )
+        for each in event.events or [event]
+    ]
 
 
 def print_run(run: Run) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._display import summary
-from tocsin._specs.times import shown_instant
+from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
@@ -38,7 +38,8 @@ INITIAL_BACKOFF = timedelta(seconds=5)
 MAX_BACKOFF = timedelta(hours=1)
 ATTEMPT_TIMEOUT = timedelta(minutes=5)
 TEST_WAIT = timedelta(seconds=30)
-_DEFAULT_EVENTS = "all but attempt_failed"
+_EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
+_DEFAULT_EVENTS = "all but attempt_failed and alarms"
 
 
 @click.group()
@@ -66,7 +67,7 @@ def notification() -> None:
     "--on",
     "events",
     multiple=True,
-    type=click.Choice([kind.lower() for kind in EventKind][1:], case_sensitive=False),
+    type=click.Choice(_EVENTS, case_sensitive=False),
     help=f"Event to send.  [repeatable; default: {_DEFAULT_EVENTS}]",
 )
 @click.option(
@@ -76,6 +77,20 @@ def notification() -> None:
     metavar="JOB",
     shell_complete=_complete.jobs,
     help="Job to watch.  [repeatable; default: all jobs in the subscription's namespace]",
+)
+@click.option(
+    "--after-failures",
+    type=Whole(1, 10_000),
+    metavar="N",
+    help="Send one dead_letter per streak, when N runs of a job have failed in a row.  "
+    "[default: send every one]",
+)
+@click.option(
+    "--summary",
+    type=DURATION,
+    metavar="DURATION",
+    help="After a message, collect further events for this long and send them as one.  "
+    "Needs --destination.",
 )
 @click.option(
     "--destination",
@@ -138,7 +153,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
-      tocsin notification create chat --destination team-chat
+      tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
+      tocsin notification create admin/alarms --on alarm_raised --destination on-call
       tocsin notification create billing/slow --on alert_raised --on alert_cleared --job report \\
           --webhook https://example.com/hook --header 'X-Team=pay'
       tocsin notification create pager --on dead_letter -- /usr/local/bin/page --team ops
@@ -191,7 +207,7 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
         handler=HANDLER,
         payload=_payload(options).to_json_bytes(),
         queue=options["queue"],
-        notify=Notify(events, options["jobs"]),
+        notify=Notify(events, options["jobs"], options["after_failures"] or 0, options["summary"]),
         retry_policy=RetryPolicy(
             max_attempts=options["max_attempts"],
             initial_backoff=INITIAL_BACKOFF,
@@ -207,6 +223,8 @@ def _payload(options: Mapping[str, Any]) -> NotifyPayload:
             "expected one destination: give --webhook URL, --url-secret NAME, --destination NAME, "
             "or a command after --"
         )
+    if options["summary"] is not None and not options["destination"]:
+        raise click.UsageError("--summary needs --destination: other receivers get each event")
     keys = ("url_secret", "secret", "headers", "secret_headers", "escape_id")
     hook = {key: options[key] for key in keys if options[key]}
     try:
@@ -377,11 +395,19 @@ def _subscription(client: Client, name: str) -> Job:
 
 def _events(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
-    return ",".join(EventKind(kind).lower() for kind in job.notify.events)
+    notes = []
+    if job.notify.after_failures:
+        notes.append(f"once per streak of {job.notify.after_failures}")
+    if job.notify.summary:
+        notes.append(f"summary every {shown_duration(job.notify.summary)}")
+    kinds = ",".join(EventKind(kind).lower() for kind in job.notify.events)
+    return f"{kinds} ({', '.join(notes)})" if notes else kinds
 
 
 def _watched(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
+    if set(job.notify.events) <= {EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED}:
+        return "the cluster"
     return ",".join(job.notify.jobs) or f"{job.name.partition('/')[0]}/"
 
 

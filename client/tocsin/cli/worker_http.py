@@ -192,6 +192,12 @@ def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext
 @worker_options("notifications", "Maximum concurrent deliveries.")
 @secrets_dir_option
 @destinations_dir_option
+@click.option(
+    "--dashboard-url",
+    default="",
+    metavar="URL",
+    help="Link to the dashboard at this address.  [default: the leader's `web` address]",
+)
 @_network_options
 @cluster_options
 @pass_settings
@@ -221,6 +227,7 @@ def notify(settings: Settings, /, **options: Any) -> None:
             allow_commands=options["allow_commands"],
             destinations_dir=options["destinations_dir"],
             pass_env=options["pass_env"],
+            dashboard_url=options["dashboard_url"],
             **arguments,
         )
     except ValueError as error:

@@ -47,6 +47,8 @@ _NEWER_FIELDS = "finish_within, pause_after_failures or a job that is created pa
 
 def _is_newer(job: Job) -> bool:
     """Whether a leader before 0.3.0 would silently drop a safeguard of this job."""
+    if job.notify is not None and (job.notify.after_failures or job.notify.summary):
+        return True
     return bool(job.start_paused or job.finish_within or job.pause_after_failures)
 
 

@@ -662,9 +662,15 @@ class Notify(_message.Message):
 
     EVENTS_FIELD_NUMBER: _builtins.int
     JOBS_FIELD_NUMBER: _builtins.int
+    AFTER_FAILURES_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    after_failures: _builtins.int
+    """Send one DEAD_LETTER per streak, once this many runs of a job have failed in a row, and
+    RECOVERED only after that. At most 10,000. Default: send every DEAD_LETTER.
+    """
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
-        """The kinds of event. Default: all except ATTEMPT_FAILED."""
+        """The kinds of event. Default: all except ATTEMPT_FAILED and alarms."""
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -672,15 +678,23 @@ class Notify(_message.Message):
         not exist yet. Default: every job in the namespace.
         """
 
+    @_builtins.property
+    def summary(self) -> _duration_pb2.Duration:
+        """The least time between deliveries, 1 s to 1 day. The events in between arrive as a SUMMARY. Not
+        for webhooks and commands. Default: deliver each event at once.
+        """
+
     def __init__(
         self,
         *,
         events: _abc.Iterable[_run_pb2.EventKind.ValueType] | None = ...,
         jobs: _abc.Iterable[_builtins.str] | None = ...,
+        after_failures: _builtins.int = ...,
+        summary: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "jobs", b"jobs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "events", b"events", "jobs", b"jobs", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,61 +27,61 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13tocsin/v1/run.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xfc\x01\n\x05\x45vent\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.tocsin.v1.EventKind\x12\x0b\n\x03job\x18\x02 \x01(\t\x12\x0f\n\x07job_uid\x18\x03 \x01(\x03\x12\x0b\n\x03run\x18\x04 \x01(\t\x12\x11\n\tlog_index\x18\x05 \x01(\x03\x12(\n\x04time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07\x61ttempt\x18\x07 \x01(\x05\x12\x14\n\x0cmax_attempts\x18\x08 \x01(\x05\x12\x15\n\rfencing_token\x18\t \x01(\x03\x12\x12\n\nerror_kind\x18\n \x01(\t\x12\x15\n\rerror_message\x18\x0b \x01(\t\"\xca\x07\n\x03Run\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\x12\"\n\x05state\x18\x03 \x01(\x0e\x32\x13.tocsin.v1.RunState\x12\x14\n\x0cstate_reason\x18\x04 \x01(\t\x12\"\n\x05\x63\x61use\x18\x05 \x01(\x0e\x32\x13.tocsin.v1.RunCause\x12\x30\n\x0cnominal_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x64ue_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12$\n\x08\x61ttempts\x18\x08 \x03(\x0b\x32\x12.tocsin.v1.Attempt\x12\x10\n\x08progress\x18\t \x01(\x01\x12\x0e\n\x06result\x18\n \x01(\x0c\x12\x34\n\x10\x63overs_from_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x0e\x63overs_to_time\x18\x0c \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0c\x63overs_count\x18\r \x01(\x03\x12\x35\n\x11next_attempt_time\x18\x0e \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x18\n\x10\x63\x61ncel_requested\x18\x0f \x01(\x08\x12\x13\n\x0bjob_version\x18\x10 \x01(\x03\x12\x0f\n\x07handler\x18\x11 \x01(\t\x12\r\n\x05queue\x18\x12 \x01(\t\x12/\n\x0b\x63reate_time\x18\x13 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x14 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08revision\x18\x15 \x01(\x03\x12\x15\n\rattempt_count\x18\x16 \x01(\x05\x12\x14\n\x0cmax_attempts\x18\x17 \x01(\x05\x12\x1c\n\x14refused_report_count\x18\x18 \x01(\x05\x12\x10\n\x08upstream\x18< \x01(\t\x12\x1f\n\x05\x65vent\x18\x64 \x01(\x0b\x32\x10.tocsin.v1.Event\x12\x17\n\x0f\x63heckpoint_size\x18= \x01(\x05\x12\x18\n\x10hand_retry_count\x18P \x01(\x05\x12\x37\n\x13start_deadline_time\x18Q \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\x0eoutput_dropped\x18R \x01(\x08\x12\x1d\n\x15uncounted_drains_left\x18S \x01(\x05\"\xb9\x02\n\x07\x41ttempt\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x11\n\tworker_id\x18\x02 \x01(\t\x12\x15\n\rfencing_token\x18\x03 \x01(\x03\x12.\n\nstart_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12*\n\x07outcome\x18\x06 \x01(\x0e\x32\x19.tocsin.v1.AttemptOutcome\x12&\n\x05\x65rror\x18\x07 \x01(\x0b\x32\x17.tocsin.v1.AttemptError\x12*\n\x07\x64\x65tails\x18\x08 \x01(\x0b\x32\x19.tocsin.v1.AttemptDetails\x12\x16\n\x0eoutput_dropped\x18P \x01(\x08\"|\n\x0e\x41ttemptDetails\x12\x0e\n\x06output\x18\x01 \x01(\t\x12\x1e\n\x16output_truncated_bytes\x18\x02 \x01(\x03\x12\x11\n\ttraceback\x18\x03 \x01(\t\x12\'\n\x07process\x18\x04 \x01(\x0b\x32\x16.tocsin.v1.ProcessExit\"\xa2\x01\n\x0bProcessExit\x12\x11\n\texit_code\x18\x01 \x01(\x05\x12\x0e\n\x06signal\x18\x02 \x01(\x05\x12/\n\x0c\x63pu_duration\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x19\n\x11peak_memory_bytes\x18\x04 \x01(\x03\x12\x14\n\x0cleft_running\x18\x05 \x03(\t\x12\x0e\n\x06killed\x18\x06 \x03(\t\"-\n\x0c\x41ttemptError\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"/\n\rGetRunRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"-\n\x0eGetRunResponse\x12\x1b\n\x03run\x18\x01 \x01(\x0b\x32\x0e.tocsin.v1.Run\"j\n\x0fListRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"I\n\x10ListRunsResponse\x12\x1c\n\x04runs\x18\x01 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"V\n\x11\x45xportRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x02 \x01(\t\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\t\x12\x11\n\tpage_size\x18\x04 \x01(\x05\"b\n\x12\x45xportRunsResponse\x12\x1c\n\x04runs\x18\x01 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x0e\n\x06\x63ursor\x18\x02 \x01(\t\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x0b\n\x03gap\x18\x04 \x01(\x08\"}\n\x11\x43\x61ncelRunsRequest\x12\r\n\x05names\x18\x01 \x03(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06parent\x18\x04 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x05 \x01(\t\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\"\xac\x01\n\x12\x43\x61ncelRunsResponse\x12&\n\x07results\x18\x01 \x03(\x0b\x32\x15.tocsin.v1.ItemResult\x12\x15\n\rmatched_count\x18\x02 \x01(\x03\x12\x15\n\rchanged_count\x18\x03 \x01(\x03\x12\x13\n\x0bin_progress\x18\x04 \x01(\x08\x12+\n\x0cmatched_jobs\x18\x05 \x03(\x0b\x32\x15.tocsin.v1.MatchedJob\",\n\nMatchedJob\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\x11\n\trun_count\x18\x02 \x01(\x03\"\x88\x01\n\x10RetryRunsRequest\x12\r\n\x05names\x18\x01 \x03(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0e\n\x06parent\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x15\n\rvalidate_only\x18\x05 \x01(\x08\x12\x1a\n\x12\x63urrent_definition\x18\x06 \x01(\x08\"\xab\x01\n\x11RetryRunsResponse\x12&\n\x07results\x18\x01 \x03(\x0b\x32\x15.tocsin.v1.ItemResult\x12\x15\n\rmatched_count\x18\x02 \x01(\x03\x12\x15\n\rchanged_count\x18\x03 \x01(\x03\x12\x13\n\x0bin_progress\x18\x04 \x01(\x08\x12+\n\x0cmatched_jobs\x18\x05 \x03(\x0b\x32\x15.tocsin.v1.MatchedJob\">\n\nItemResult\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\"\n\x06status\x18\x02 \x01(\x0b\x32\x12.google.rpc.Status\"I\n\x10WatchRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x02 \x01(\t\x12\x15\n\rfrom_revision\x18\x03 \x01(\x03\"}\n\x11WatchRunsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x1c\n\x04runs\x18\x02 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x11\n\theartbeat\x18\x03 \x01(\x08\x12\x11\n\tcaught_up\x18\x04 \x01(\x08\x12\x12\n\nleaderless\x18P \x01(\x08*\xb4\x01\n\x08RunState\x12\x19\n\x15RUN_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11RUN_STATE_PENDING\x10\x01\x12\x14\n\x10RUN_STATE_LEASED\x10\x02\x12\x18\n\x14RUN_STATE_RETRY_WAIT\x10\x03\x12\x17\n\x13RUN_STATE_SUCCEEDED\x10\x04\x12\x14\n\x10RUN_STATE_FAILED\x10\x05\x12\x17\n\x13RUN_STATE_CANCELLED\x10\x06*\xad\x01\n\x08RunCause\x12\x19\n\x15RUN_CAUSE_UNSPECIFIED\x10\x00\x12\x16\n\x12RUN_CAUSE_SCHEDULE\x10\x01\x12\x15\n\x11RUN_CAUSE_TRIGGER\x10\x02\x12\x15\n\x11RUN_CAUSE_MISFIRE\x10\x03\x12\x13\n\x0fRUN_CAUSE_AFTER\x10\n\x12\x16\n\x12RUN_CAUSE_BACKFILL\x10\x0b\x12\x13\n\x0fRUN_CAUSE_EVENT\x10\x14*\xeb\x01\n\tEventKind\x12\x1a\n\x16\x45VENT_KIND_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x45VENT_KIND_ATTEMPT_FAILED\x10\x01\x12\x1a\n\x16\x45VENT_KIND_DEAD_LETTER\x10\x02\x12\x18\n\x14\x45VENT_KIND_RECOVERED\x10\x03\x12\x1b\n\x17\x45VENT_KIND_ALERT_RAISED\x10\x04\x12\x1c\n\x18\x45VENT_KIND_ALERT_CLEARED\x10\x05\x12\x16\n\x12\x45VENT_KIND_OVERDUE\x10\x06\x12\x1a\n\x16\x45VENT_KIND_AUTO_PAUSED\x10\x07*\xcc\x01\n\x0e\x41ttemptOutcome\x12\x1f\n\x1b\x41TTEMPT_OUTCOME_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x41TTEMPT_OUTCOME_SUCCEEDED\x10\x01\x12\x1a\n\x16\x41TTEMPT_OUTCOME_FAILED\x10\x02\x12!\n\x1d\x41TTEMPT_OUTCOME_LEASE_EXPIRED\x10\x03\x12\x1c\n\x18\x41TTEMPT_OUTCOME_RELEASED\x10\x04\x12\x1d\n\x19\x41TTEMPT_OUTCOME_CANCELLED\x10\x05\x32\xb8\x03\n\nRunService\x12=\n\x06GetRun\x12\x18.tocsin.v1.GetRunRequest\x1a\x19.tocsin.v1.GetRunResponse\x12\x43\n\x08ListRuns\x12\x1a.tocsin.v1.ListRunsRequest\x1a\x1b.tocsin.v1.ListRunsResponse\x12I\n\nCancelRuns\x12\x1c.tocsin.v1.CancelRunsRequest\x1a\x1d.tocsin.v1.CancelRunsResponse\x12\x46\n\tRetryRuns\x12\x1b.tocsin.v1.RetryRunsRequest\x1a\x1c.tocsin.v1.RetryRunsResponse\x12H\n\tWatchRuns\x12\x1b.tocsin.v1.WatchRunsRequest\x1a\x1c.tocsin.v1.WatchRunsResponse0\x01\x12I\n\nExportRuns\x12\x1c.tocsin.v1.ExportRunsRequest\x1a\x1d.tocsin.v1.ExportRunsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13tocsin/v1/run.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xcd\x02\n\x05\x45vent\x12\"\n\x04kind\x18\x01 \x01(\x0e\x32\x14.tocsin.v1.EventKind\x12\x0b\n\x03job\x18\x02 \x01(\t\x12\x0f\n\x07job_uid\x18\x03 \x01(\x03\x12\x0b\n\x03run\x18\x04 \x01(\t\x12\x11\n\tlog_index\x18\x05 \x01(\x03\x12(\n\x04time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07\x61ttempt\x18\x07 \x01(\x05\x12\x14\n\x0cmax_attempts\x18\x08 \x01(\x05\x12\x15\n\rfencing_token\x18\t \x01(\x03\x12\x12\n\nerror_kind\x18\n \x01(\t\x12\x15\n\rerror_message\x18\x0b \x01(\t\x12\x16\n\x0e\x66\x61ilure_streak\x18\x14 \x01(\x03\x12 \n\x06\x65vents\x18\x15 \x03(\x0b\x32\x10.tocsin.v1.Event\x12\x15\n\rdashboard_url\x18\x16 \x01(\t\"\xca\x07\n\x03Run\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x02 \x01(\t\x12\"\n\x05state\x18\x03 \x01(\x0e\x32\x13.tocsin.v1.RunState\x12\x14\n\x0cstate_reason\x18\x04 \x01(\t\x12\"\n\x05\x63\x61use\x18\x05 \x01(\x0e\x32\x13.tocsin.v1.RunCause\x12\x30\n\x0cnominal_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x64ue_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12$\n\x08\x61ttempts\x18\x08 \x03(\x0b\x32\x12.tocsin.v1.Attempt\x12\x10\n\x08progress\x18\t \x01(\x01\x12\x0e\n\x06result\x18\n \x01(\x0c\x12\x34\n\x10\x63overs_from_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x0e\x63overs_to_time\x18\x0c \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0c\x63overs_count\x18\r \x01(\x03\x12\x35\n\x11next_attempt_time\x18\x0e \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x18\n\x10\x63\x61ncel_requested\x18\x0f \x01(\x08\x12\x13\n\x0bjob_version\x18\x10 \x01(\x03\x12\x0f\n\x07handler\x18\x11 \x01(\t\x12\r\n\x05queue\x18\x12 \x01(\t\x12/\n\x0b\x63reate_time\x18\x13 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x14 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08revision\x18\x15 \x01(\x03\x12\x15\n\rattempt_count\x18\x16 \x01(\x05\x12\x14\n\x0cmax_attempts\x18\x17 \x01(\x05\x12\x1c\n\x14refused_report_count\x18\x18 \x01(\x05\x12\x10\n\x08upstream\x18< \x01(\t\x12\x1f\n\x05\x65vent\x18\x64 \x01(\x0b\x32\x10.tocsin.v1.Event\x12\x17\n\x0f\x63heckpoint_size\x18= \x01(\x05\x12\x18\n\x10hand_retry_count\x18P \x01(\x05\x12\x37\n\x13start_deadline_time\x18Q \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\x0eoutput_dropped\x18R \x01(\x08\x12\x1d\n\x15uncounted_drains_left\x18S \x01(\x05\"\xb9\x02\n\x07\x41ttempt\x12\x0e\n\x06number\x18\x01 \x01(\x05\x12\x11\n\tworker_id\x18\x02 \x01(\t\x12\x15\n\rfencing_token\x18\x03 \x01(\x03\x12.\n\nstart_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12*\n\x07outcome\x18\x06 \x01(\x0e\x32\x19.tocsin.v1.AttemptOutcome\x12&\n\x05\x65rror\x18\x07 \x01(\x0b\x32\x17.tocsin.v1.AttemptError\x12*\n\x07\x64\x65tails\x18\x08 \x01(\x0b\x32\x19.tocsin.v1.AttemptDetails\x12\x16\n\x0eoutput_dropped\x18P \x01(\x08\"|\n\x0e\x41ttemptDetails\x12\x0e\n\x06output\x18\x01 \x01(\t\x12\x1e\n\x16output_truncated_bytes\x18\x02 \x01(\x03\x12\x11\n\ttraceback\x18\x03 \x01(\t\x12\'\n\x07process\x18\x04 \x01(\x0b\x32\x16.tocsin.v1.ProcessExit\"\xa2\x01\n\x0bProcessExit\x12\x11\n\texit_code\x18\x01 \x01(\x05\x12\x0e\n\x06signal\x18\x02 \x01(\x05\x12/\n\x0c\x63pu_duration\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x19\n\x11peak_memory_bytes\x18\x04 \x01(\x03\x12\x14\n\x0cleft_running\x18\x05 \x03(\t\x12\x0e\n\x06killed\x18\x06 \x03(\t\"-\n\x0c\x41ttemptError\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"/\n\rGetRunRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08stale_ok\x18\x02 \x01(\x08\"-\n\x0eGetRunResponse\x12\x1b\n\x03run\x18\x01 \x01(\x0b\x32\x0e.tocsin.v1.Run\"j\n\x0fListRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"I\n\x10ListRunsResponse\x12\x1c\n\x04runs\x18\x01 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"V\n\x11\x45xportRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x02 \x01(\t\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\t\x12\x11\n\tpage_size\x18\x04 \x01(\x05\"b\n\x12\x45xportRunsResponse\x12\x1c\n\x04runs\x18\x01 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x0e\n\x06\x63ursor\x18\x02 \x01(\t\x12\x11\n\tcaught_up\x18\x03 \x01(\x08\x12\x0b\n\x03gap\x18\x04 \x01(\x08\"}\n\x11\x43\x61ncelRunsRequest\x12\r\n\x05names\x18\x01 \x03(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06parent\x18\x04 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x05 \x01(\t\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\"\xac\x01\n\x12\x43\x61ncelRunsResponse\x12&\n\x07results\x18\x01 \x03(\x0b\x32\x15.tocsin.v1.ItemResult\x12\x15\n\rmatched_count\x18\x02 \x01(\x03\x12\x15\n\rchanged_count\x18\x03 \x01(\x03\x12\x13\n\x0bin_progress\x18\x04 \x01(\x08\x12+\n\x0cmatched_jobs\x18\x05 \x03(\x0b\x32\x15.tocsin.v1.MatchedJob\",\n\nMatchedJob\x12\x0b\n\x03job\x18\x01 \x01(\t\x12\x11\n\trun_count\x18\x02 \x01(\x03\"\x88\x01\n\x10RetryRunsRequest\x12\r\n\x05names\x18\x01 \x03(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x0e\n\x06parent\x18\x03 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x04 \x01(\t\x12\x15\n\rvalidate_only\x18\x05 \x01(\x08\x12\x1a\n\x12\x63urrent_definition\x18\x06 \x01(\x08\"\xab\x01\n\x11RetryRunsResponse\x12&\n\x07results\x18\x01 \x03(\x0b\x32\x15.tocsin.v1.ItemResult\x12\x15\n\rmatched_count\x18\x02 \x01(\x03\x12\x15\n\rchanged_count\x18\x03 \x01(\x03\x12\x13\n\x0bin_progress\x18\x04 \x01(\x08\x12+\n\x0cmatched_jobs\x18\x05 \x03(\x0b\x32\x15.tocsin.v1.MatchedJob\">\n\nItemResult\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\"\n\x06status\x18\x02 \x01(\x0b\x32\x12.google.rpc.Status\"I\n\x10WatchRunsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06\x66ilter\x18\x02 \x01(\t\x12\x15\n\rfrom_revision\x18\x03 \x01(\x03\"}\n\x11WatchRunsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x1c\n\x04runs\x18\x02 \x03(\x0b\x32\x0e.tocsin.v1.Run\x12\x11\n\theartbeat\x18\x03 \x01(\x08\x12\x11\n\tcaught_up\x18\x04 \x01(\x08\x12\x12\n\nleaderless\x18P \x01(\x08*\xb4\x01\n\x08RunState\x12\x19\n\x15RUN_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11RUN_STATE_PENDING\x10\x01\x12\x14\n\x10RUN_STATE_LEASED\x10\x02\x12\x18\n\x14RUN_STATE_RETRY_WAIT\x10\x03\x12\x17\n\x13RUN_STATE_SUCCEEDED\x10\x04\x12\x14\n\x10RUN_STATE_FAILED\x10\x05\x12\x17\n\x13RUN_STATE_CANCELLED\x10\x06*\xad\x01\n\x08RunCause\x12\x19\n\x15RUN_CAUSE_UNSPECIFIED\x10\x00\x12\x16\n\x12RUN_CAUSE_SCHEDULE\x10\x01\x12\x15\n\x11RUN_CAUSE_TRIGGER\x10\x02\x12\x15\n\x11RUN_CAUSE_MISFIRE\x10\x03\x12\x13\n\x0fRUN_CAUSE_AFTER\x10\n\x12\x16\n\x12RUN_CAUSE_BACKFILL\x10\x0b\x12\x13\n\x0fRUN_CAUSE_EVENT\x10\x14*\xbe\x02\n\tEventKind\x12\x1a\n\x16\x45VENT_KIND_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x45VENT_KIND_ATTEMPT_FAILED\x10\x01\x12\x1a\n\x16\x45VENT_KIND_DEAD_LETTER\x10\x02\x12\x18\n\x14\x45VENT_KIND_RECOVERED\x10\x03\x12\x1b\n\x17\x45VENT_KIND_ALERT_RAISED\x10\x04\x12\x1c\n\x18\x45VENT_KIND_ALERT_CLEARED\x10\x05\x12\x16\n\x12\x45VENT_KIND_OVERDUE\x10\x06\x12\x1a\n\x16\x45VENT_KIND_AUTO_PAUSED\x10\x07\x12\x1b\n\x17\x45VENT_KIND_ALARM_RAISED\x10\n\x12\x1c\n\x18\x45VENT_KIND_ALARM_CLEARED\x10\x0b\x12\x16\n\x12\x45VENT_KIND_SUMMARY\x10\x0c*\xcc\x01\n\x0e\x41ttemptOutcome\x12\x1f\n\x1b\x41TTEMPT_OUTCOME_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x41TTEMPT_OUTCOME_SUCCEEDED\x10\x01\x12\x1a\n\x16\x41TTEMPT_OUTCOME_FAILED\x10\x02\x12!\n\x1d\x41TTEMPT_OUTCOME_LEASE_EXPIRED\x10\x03\x12\x1c\n\x18\x41TTEMPT_OUTCOME_RELEASED\x10\x04\x12\x1d\n\x19\x41TTEMPT_OUTCOME_CANCELLED\x10\x05\x32\xb8\x03\n\nRunService\x12=\n\x06GetRun\x12\x18.tocsin.v1.GetRunRequest\x1a\x19.tocsin.v1.GetRunResponse\x12\x43\n\x08ListRuns\x12\x1a.tocsin.v1.ListRunsRequest\x1a\x1b.tocsin.v1.ListRunsResponse\x12I\n\nCancelRuns\x12\x1c.tocsin.v1.CancelRunsRequest\x1a\x1d.tocsin.v1.CancelRunsResponse\x12\x46\n\tRetryRuns\x12\x1b.tocsin.v1.RetryRunsRequest\x1a\x1c.tocsin.v1.RetryRunsResponse\x12H\n\tWatchRuns\x12\x1b.tocsin.v1.WatchRunsRequest\x1a\x1c.tocsin.v1.WatchRunsResponse0\x01\x12I\n\nExportRuns\x12\x1c.tocsin.v1.ExportRunsRequest\x1a\x1d.tocsin.v1.ExportRunsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tocsin.v1.run_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RUNSTATE']._serialized_start=3401
-  _globals['_RUNSTATE']._serialized_end=3581
-  _globals['_RUNCAUSE']._serialized_start=3584
-  _globals['_RUNCAUSE']._serialized_end=3757
-  _globals['_EVENTKIND']._serialized_start=3760
-  _globals['_EVENTKIND']._serialized_end=3995
-  _globals['_ATTEMPTOUTCOME']._serialized_start=3998
-  _globals['_ATTEMPTOUTCOME']._serialized_end=4202
+  _globals['_RUNSTATE']._serialized_start=3482
+  _globals['_RUNSTATE']._serialized_end=3662
+  _globals['_RUNCAUSE']._serialized_start=3665
+  _globals['_RUNCAUSE']._serialized_end=3838
+  _globals['_EVENTKIND']._serialized_start=3841
+  _globals['_EVENTKIND']._serialized_end=4159
+  _globals['_ATTEMPTOUTCOME']._serialized_start=4162
+  _globals['_ATTEMPTOUTCOME']._serialized_end=4366
   _globals['_EVENT']._serialized_start=125
-  _globals['_EVENT']._serialized_end=377
-  _globals['_RUN']._serialized_start=380
-  _globals['_RUN']._serialized_end=1350
-  _globals['_ATTEMPT']._serialized_start=1353
-  _globals['_ATTEMPT']._serialized_end=1666
-  _globals['_ATTEMPTDETAILS']._serialized_start=1668
-  _globals['_ATTEMPTDETAILS']._serialized_end=1792
-  _globals['_PROCESSEXIT']._serialized_start=1795
-  _globals['_PROCESSEXIT']._serialized_end=1957
-  _globals['_ATTEMPTERROR']._serialized_start=1959
-  _globals['_ATTEMPTERROR']._serialized_end=2004
-  _globals['_GETRUNREQUEST']._serialized_start=2006
-  _globals['_GETRUNREQUEST']._serialized_end=2053
-  _globals['_GETRUNRESPONSE']._serialized_start=2055
-  _globals['_GETRUNRESPONSE']._serialized_end=2100
-  _globals['_LISTRUNSREQUEST']._serialized_start=2102
-  _globals['_LISTRUNSREQUEST']._serialized_end=2208
-  _globals['_LISTRUNSRESPONSE']._serialized_start=2210
-  _globals['_LISTRUNSRESPONSE']._serialized_end=2283
-  _globals['_EXPORTRUNSREQUEST']._serialized_start=2285
-  _globals['_EXPORTRUNSREQUEST']._serialized_end=2371
-  _globals['_EXPORTRUNSRESPONSE']._serialized_start=2373
-  _globals['_EXPORTRUNSRESPONSE']._serialized_end=2471
-  _globals['_CANCELRUNSREQUEST']._serialized_start=2473
-  _globals['_CANCELRUNSREQUEST']._serialized_end=2598
-  _globals['_CANCELRUNSRESPONSE']._serialized_start=2601
-  _globals['_CANCELRUNSRESPONSE']._serialized_end=2773
-  _globals['_MATCHEDJOB']._serialized_start=2775
-  _globals['_MATCHEDJOB']._serialized_end=2819
-  _globals['_RETRYRUNSREQUEST']._serialized_start=2822
-  _globals['_RETRYRUNSREQUEST']._serialized_end=2958
-  _globals['_RETRYRUNSRESPONSE']._serialized_start=2961
-  _globals['_RETRYRUNSRESPONSE']._serialized_end=3132
-  _globals['_ITEMRESULT']._serialized_start=3134
-  _globals['_ITEMRESULT']._serialized_end=3196
-  _globals['_WATCHRUNSREQUEST']._serialized_start=3198
-  _globals['_WATCHRUNSREQUEST']._serialized_end=3271
-  _globals['_WATCHRUNSRESPONSE']._serialized_start=3273
-  _globals['_WATCHRUNSRESPONSE']._serialized_end=3398
-  _globals['_RUNSERVICE']._serialized_start=4205
-  _globals['_RUNSERVICE']._serialized_end=4645
+  _globals['_EVENT']._serialized_end=458
+  _globals['_RUN']._serialized_start=461
+  _globals['_RUN']._serialized_end=1431
+  _globals['_ATTEMPT']._serialized_start=1434
+  _globals['_ATTEMPT']._serialized_end=1747
+  _globals['_ATTEMPTDETAILS']._serialized_start=1749
+  _globals['_ATTEMPTDETAILS']._serialized_end=1873
+  _globals['_PROCESSEXIT']._serialized_start=1876
+  _globals['_PROCESSEXIT']._serialized_end=2038
+  _globals['_ATTEMPTERROR']._serialized_start=2040
+  _globals['_ATTEMPTERROR']._serialized_end=2085
+  _globals['_GETRUNREQUEST']._serialized_start=2087
+  _globals['_GETRUNREQUEST']._serialized_end=2134
+  _globals['_GETRUNRESPONSE']._serialized_start=2136
+  _globals['_GETRUNRESPONSE']._serialized_end=2181
+  _globals['_LISTRUNSREQUEST']._serialized_start=2183
+  _globals['_LISTRUNSREQUEST']._serialized_end=2289
+  _globals['_LISTRUNSRESPONSE']._serialized_start=2291
+  _globals['_LISTRUNSRESPONSE']._serialized_end=2364
+  _globals['_EXPORTRUNSREQUEST']._serialized_start=2366
+  _globals['_EXPORTRUNSREQUEST']._serialized_end=2452
+  _globals['_EXPORTRUNSRESPONSE']._serialized_start=2454
+  _globals['_EXPORTRUNSRESPONSE']._serialized_end=2552
+  _globals['_CANCELRUNSREQUEST']._serialized_start=2554
+  _globals['_CANCELRUNSREQUEST']._serialized_end=2679
+  _globals['_CANCELRUNSRESPONSE']._serialized_start=2682
+  _globals['_CANCELRUNSRESPONSE']._serialized_end=2854
+  _globals['_MATCHEDJOB']._serialized_start=2856
+  _globals['_MATCHEDJOB']._serialized_end=2900
+  _globals['_RETRYRUNSREQUEST']._serialized_start=2903
+  _globals['_RETRYRUNSREQUEST']._serialized_end=3039
+  _globals['_RETRYRUNSRESPONSE']._serialized_start=3042
+  _globals['_RETRYRUNSRESPONSE']._serialized_end=3213
+  _globals['_ITEMRESULT']._serialized_start=3215
+  _globals['_ITEMRESULT']._serialized_end=3277
+  _globals['_WATCHRUNSREQUEST']._serialized_start=3279
+  _globals['_WATCHRUNSREQUEST']._serialized_end=3352
+  _globals['_WATCHRUNSRESPONSE']._serialized_start=3354
+  _globals['_WATCHRUNSRESPONSE']._serialized_end=3479
+  _globals['_RUNSERVICE']._serialized_start=4369
+  _globals['_RUNSERVICE']._serialized_end=4809
 # @@protoc_insertion_point(module_scope)

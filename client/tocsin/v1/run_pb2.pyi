@@ -123,6 +123,12 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     """A run has not finished within `finish_within`, or was skipped. `error_message` has the details."""
     EVENT_KIND_AUTO_PAUSED: _EventKind.ValueType  # 7
     """The job was paused because of `pause_after_failures`. `error_message` is the pause's note."""
+    EVENT_KIND_ALARM_RAISED: _EventKind.ValueType  # 10
+    """The cluster has a new alarm. Only an admin can subscribe to it."""
+    EVENT_KIND_ALARM_CLEARED: _EventKind.ValueType  # 11
+    """The last alarm of a kind has ended. Only an admin can subscribe to it."""
+    EVENT_KIND_SUMMARY: _EventKind.ValueType  # 12
+    """Several events, collected because of `Notify.summary`. It cannot be subscribed to."""
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The events that a subscription can receive."""
@@ -142,6 +148,12 @@ EVENT_KIND_OVERDUE: EventKind.ValueType  # 6
 """A run has not finished within `finish_within`, or was skipped. `error_message` has the details."""
 EVENT_KIND_AUTO_PAUSED: EventKind.ValueType  # 7
 """The job was paused because of `pause_after_failures`. `error_message` is the pause's note."""
+EVENT_KIND_ALARM_RAISED: EventKind.ValueType  # 10
+"""The cluster has a new alarm. Only an admin can subscribe to it."""
+EVENT_KIND_ALARM_CLEARED: EventKind.ValueType  # 11
+"""The last alarm of a kind has ended. Only an admin can subscribe to it."""
+EVENT_KIND_SUMMARY: EventKind.ValueType  # 12
+"""Several events, collected because of `Notify.summary`. It cannot be subscribed to."""
 Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _AttemptOutcome:
@@ -191,10 +203,15 @@ class Event(_message.Message):
     FENCING_TOKEN_FIELD_NUMBER: _builtins.int
     ERROR_KIND_FIELD_NUMBER: _builtins.int
     ERROR_MESSAGE_FIELD_NUMBER: _builtins.int
+    FAILURE_STREAK_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    DASHBOARD_URL_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
-    """The full name of the affected job."""
+    """The full name of the affected job, or of the subscription for SUMMARY. Empty for an alarm, whose
+    kind and text are in `error_kind` and `error_message`.
+    """
     job_uid: _builtins.int
     """The job's `uid`, which distinguishes it from a deleted job of the same name."""
     run: _builtins.str
@@ -211,9 +228,19 @@ class Event(_message.Message):
     """The kind of error, if the attempt failed."""
     error_message: _builtins.str
     """The error message as plain text. Over 1,024 characters, its middle is cut."""
+    failure_streak: _builtins.int
+    """For DEAD_LETTER, the job's failed runs in a row, including this one. For RECOVERED, the number
+    that the success ended.
+    """
+    dashboard_url: _builtins.str
+    """The address of the dashboard, if a node serves one. Set only in a worker's assignment."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""
+
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
+        """For SUMMARY, its events, oldest first, each with the end of its error message."""
 
     def __init__(
         self,
@@ -229,10 +256,13 @@ class Event(_message.Message):
         fencing_token: _builtins.int = ...,
         error_kind: _builtins.str = ...,
         error_message: _builtins.str = ...,
+        failure_streak: _builtins.int = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        dashboard_url: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "error_kind", b"error_kind", "error_message", b"error_message", "fencing_token", b"fencing_token", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "run", b"run", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "run", b"run", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

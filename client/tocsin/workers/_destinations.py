@@ -1,32 +1,44 @@
-"""Readable notifications for chat and e-mail, sent through Apprise.
+"""Delivers messages to chat and e-mail through Apprise.
 
 The worker's owner writes each destination's URL, so the address policy does not apply to it.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import hashlib
 import logging
 import re
-from datetime import UTC
+from collections.abc import Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed, ConfigError
-from tocsin.types import EventKind
+from tocsin.errors import AttemptFailed, ConfigError, Overloaded
 from tocsin.worker._secrets import Masker, Secrets, namespace_of, url_parts
 from tocsin.workers._blocking import call_until_stopped
+from tocsin.workers._messages import Style, link_of, message_of
+from tocsin.workers._pacing import RATE_LIMITED, Pacer
+from tocsin.workers.http import parse_retry_after
 
 TIMEOUT_S = 60.0
-# The end of the title, and Apprise's notification type.
-_EVENTS = {
-    EventKind.ATTEMPT_FAILED: ("failed and will be retried", "warning"),
-    EventKind.DEAD_LETTER: ("failed", "failure"),
-    EventKind.RECOVERED: ("recovered", "success"),
-    EventKind.ALERT_RAISED: ("has not succeeded in time", "failure"),
-    EventKind.ALERT_CLEARED: ("succeeded, and its alert is cleared", "success"),
-}
-_MENTION = re.compile(r"@(?=everyone|here|channel)|<@|<!(?=[a-z])")
+RECIPIENTS_MAX = 900  # that a checkpoint holds
+
+
+@dataclass
+class _Outcome:
+    """What one attempt has learned. It may still change after the attempt has timed out."""
+
+    delivered: list[str] = field(default_factory=list)  # digests of recipients
+    limited: bool = False
+    retry_after: timedelta | None = None
+
+
+_outcome: ContextVar[_Outcome | None] = ContextVar("outcome", default=None)
 
 
 class Destinations:
@@ -38,7 +50,7 @@ class Destinations:
         ConfigError: Apprise is not installed.
     """
 
-    def __init__(self, directory: str | Path) -> None:
+    def __init__(self, directory: str | Path, pacer: Pacer, dashboard_url: str = "") -> None:
         try:
             import apprise  # noqa: PLC0415 - an optional dependency
         except ImportError:
@@ -47,53 +59,143 @@ class Destinations:
             ) from None
         self._apprise = apprise
         self._urls = Secrets(directory)
+        self._pacer = pacer
+        self._dashboard_url = dashboard_url
         # Its log can quote URLs. Failures are masked and reported with the attempt instead.
-        logging.getLogger("apprise").propagate = False
+        logger = logging.getLogger("apprise")
+        logger.propagate = False
+        logger.setLevel(logging.DEBUG)
+        logger.addFilter(_explains_failure)
+        _watch_responses()
 
     def send(self, context: Context, name: str) -> dict[str, Any]:
-        """Sends the attempt's event. Raises a retryable AttemptFailed."""
+        """Sends the attempt's event. Raises AttemptFailed."""
         url = self._urls.get(namespace_of(context), name).strip()
-        asset = self._apprise.AppriseAsset(
-            app_id="Tocsin", app_desc="Tocsin", app_url="", image_url_mask="", image_url_logo=""
-        )
-        sender = self._apprise.Apprise(asset=asset)
-        # With several URLs, each retry for one would repeat the message to the others.
-        if "\n" in url or not sender.add(url) or len(sender) != 1:
-            raise AttemptFailed(
-                f"destination {name!r} must contain exactly one valid Apprise URL",
-                kind="secret-invalid",
-            )
-        title, body, severity = message_of(context)
-
-        def deliver() -> str | None:
-            with sender.notify(
-                body, title, severity, body_format="text", log_level=logging.WARNING
-            ) as result:
-                return None if result else " ".join(entry.message for entry in result.logs())
-
-        try:
-            problem = call_until_stopped(context, deliver, TIMEOUT_S)
-        except TimeoutError:
-            problem = f"no response within {TIMEOUT_S:g} s"
-        if problem is not None:
-            reason = Masker(url_parts(url)).mask(problem) or "the service gave no reason"
-            raise AttemptFailed(f"destination {name!r}: {reason}", kind="delivery-failed")
+        sender = self._sender(name, url)
+        with self._pacer.turn(context, url, gap_s=sender[0].request_rate_per_sec):
+            self._deliver(context, name, url, sender)
         return {"destination": name}
 
+    def _sender(self, name: str, url: str) -> Any:
+        asset = self._apprise.AppriseAsset(
+            app_id="Tocsin",
+            app_desc="Tocsin",
+            app_url="",
+            image_url_mask="",
+            image_url_logo="",
+            async_mode=False,
+        )
+        sender: Any = self._apprise.Apprise(asset=asset)
+        # With several URLs, each retry for one would repeat the message to the others.
+        if "\n" in url or not sender.add(url) or len(sender) != 1:
+            problem = "must contain exactly one valid Apprise URL"
+        elif url.lower().startswith("mailto") and (
+            not sender[0].smtp_host or re.match(r"\w+://[^/?@]*@[^/?@]*@", url)
+        ):
+            problem = "has no valid mail server"
+        else:
+            return sender
+        raise AttemptFailed(
+            f"destination {name!r} {problem}; percent-encode any of @ / ? # : % in a user name "
+            "or password, such as %40 for @",
+            kind="secret-invalid",
+        )
 
-def message_of(context: Context) -> tuple[str, str, str]:
-    """The title, plain text and severity of an attempt's event."""
-    event = context.event
-    if event is None:
-        return "Test notification", f"Subscription {context.job} is working.", "info"
-    summary, severity = _EVENTS.get(event.kind, ("reported an event", "info"))
-    lines = [f"Time: {event.time.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"]
-    if event.attempt:
-        lines.append(f"Attempt: {event.attempt} of {event.max_attempts}")
-    command = f"run get {event.run}" if event.run else f"job get {event.job}"
-    lines.append(f"Details: tocsin {command}")
-    if event.error_kind:
-        lines += [f"Error: {event.error_kind}", event.error_message]
-    # A zero-width space keeps a job's output from mentioning people in a chat.
-    body = _MENTION.sub("\\g<0>\u200b", "\n".join(lines))
-    return f"Job {event.job} {summary}", body, severity
+    def _message(self, context: Context, service: Any) -> tuple[str, str, str]:
+        if context.event is None:
+            return "Test notification", f"Subscription {context.job} is working.", "info"
+        style = Style(service.body_maxlen, fenced=service.service_name == "Discord")
+        return message_of(context.event, link_of(context.event, self._dashboard_url), style)
+
+    def _deliver(self, context: Context, name: str, url: str, sender: Any) -> None:
+        service, outcome = sender[0], _Outcome()
+        title, body, severity = self._message(context, service)
+        earlier = context.checkpoint.decode(errors="replace").split()
+        _track_recipients(service, earlier, outcome.delivered)
+
+        def deliver() -> list[str] | None:
+            _outcome.set(outcome)
+            with sender.notify(
+                body, title, severity, body_format="text", log_level=logging.DEBUG
+            ) as result:
+                return None if result else [each.message.rstrip(".") for each in result.logs()]
+
+        try:
+            problems = call_until_stopped(context, deliver, TIMEOUT_S)
+        except TimeoutError:
+            problems = [f"no response within {TIMEOUT_S:g} s"]
+        if problems is None:
+            return
+        if outcome.delivered:
+            with contextlib.suppress(TimeoutError, Overloaded):  # at worst, a repeated message
+                done = [*earlier, *outcome.delivered][:RECIPIENTS_MAX]
+                context.save_checkpoint(" ".join(done).encode())
+        if outcome.limited:
+            problems = problems[-1:]  # Apprise reports the refusal as a connection error first
+        reason = _masker(url, service).mask("; ".join(problems)) or "the service gave no reason"
+        raise AttemptFailed(
+            f"destination {name!r}: {reason}",
+            kind=RATE_LIMITED if outcome.limited else "delivery-failed",
+            # The server refused a cc or bcc but took the message, which a retry would repeat.
+            retryable=not any(each.startswith("SMTP recipient") for each in problems),
+            retry_after=outcome.retry_after,
+        )
+
+
+def _explains_failure(record: logging.LogRecord) -> bool:
+    """Keeps Apprise's warnings, and the causes of failures, which it logs at debug level."""
+    if record.levelno >= logging.WARNING:
+        return True
+    _, found, cause = record.getMessage().partition("Socket Exception: ")
+    record.msg, record.args = re.sub(r" with url: \S+", "", cause), ()
+    return bool(found)
+
+
+def _masker(url: str, service: Any) -> Masker:
+    """Masks every part of the URL except e-mail recipients, so that a refused one is named."""
+    recipients = set()
+    if url.lower().startswith("mailto"):
+        recipients = {address for _, address in service.targets} | service.cc | service.bcc
+    return Masker([*set(url_parts(url)) - recipients, service.password or ""])
+
+
+def _track_recipients(service: Any, earlier: Sequence[str], delivered: list[str]) -> None:
+    """Makes a service skip the recipients that earlier attempts reached, and note new ones."""
+    is_delivered, mark_delivered = service.is_delivered, service.mark_delivered
+
+    def digest(key: object) -> str:
+        return hashlib.sha256(repr(key).encode()).hexdigest()[:16]
+
+    def skip(key: object, per_message: bool = False) -> bool:
+        return digest(key) in earlier or bool(is_delivered(key, per_message))
+
+    def mark(key: object, per_message: bool = False) -> None:
+        mark_delivered(key, per_message)
+        if not per_message:
+            delivered.append(digest(key))
+
+    service.is_delivered, service.mark_delivered = skip, mark
+
+
+@functools.cache
+def _watch_responses() -> None:
+    """Notes rate limits in the responses to Apprise, which has no hook for them.
+
+    The refusal becomes an exception, or some services would sleep and retry past the timeout.
+    Requests from other threads are not affected.
+    """
+    requests: Any = __import__("requests")  # a dependency of Apprise
+    send = requests.adapters.HTTPAdapter.send
+
+    def watched(*args: Any, **kwargs: Any) -> Any:
+        response = send(*args, **kwargs)
+        outcome = _outcome.get()
+        if outcome is not None and response.status_code in (429, 503):
+            retry_after = parse_retry_after(response.headers.get("Retry-After", ""))
+            if response.status_code == 429 or retry_after:
+                outcome.limited, outcome.retry_after = True, retry_after
+                response.close()
+                raise requests.RequestException(f"the service returned {response.status_code}")
+        return response
+
+    requests.adapters.HTTPAdapter.send = watched

@@ -262,7 +262,7 @@ class _Call:
             f"{message}\n{excerpt}" if excerpt else message,
             kind=f"http-{status}",
             retryable=retryable,
-            retry_after=_retry_after(retry_after) if retryable else None,
+            retry_after=parse_retry_after(retry_after) if retryable else None,
         )
 
     def failure(self, error: Exception, elapsed_s: float) -> AttemptFailed:
@@ -316,7 +316,7 @@ def _result(status: int, url: str, text: str, truncated: bool, duration_ms: int)
         text, truncated = text[: max(0, len(text) - max(64, excess // 6))], True
 
 
-def _retry_after(text: str) -> timedelta | None:
+def parse_retry_after(text: str) -> timedelta | None:
     """What a server asks for, in seconds or as a date; None for what cannot be read."""
     text = text.strip()
     if text.isascii() and text.isdigit():

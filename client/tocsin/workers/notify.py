@@ -8,6 +8,7 @@ by the idempotency key. Secrets are known to this process alone; jobs only name 
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import ssl
 import time
@@ -26,6 +27,8 @@ from tocsin.worker._attempt import PAYLOAD_INVALID
 from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations
+from tocsin.workers._messages import link_of
+from tocsin.workers._pacing import Pacer
 from tocsin.workers._tls import client_context
 from tocsin.workers.http import Proxy, merge_headers, run_http
 from tocsin.workers.http_payload import HttpPayload
@@ -44,6 +47,7 @@ RETRYABLE_STATUS: Sequence[int | str] = (
     *(status for status in range(400, 500) if status != 410),
     "5xx",
 )
+_DASHBOARD_URL = re.compile(r"(?=.{,200}$)https?://[\w.:\[\]-]+(/[\w./~-]*)?", re.ASCII)
 
 
 def create_notify_worker(
@@ -63,6 +67,7 @@ def create_notify_worker(
     secrets_dir: str | Path | None = None,
     destinations_dir: str | Path | None = None,
     pass_env: Sequence[str] = (),
+    dashboard_url: str = "",
 ) -> Worker:
     """A worker whose one handler, `notify`, delivers notifications. Other arguments as for Worker.
 
@@ -77,11 +82,18 @@ def create_notify_worker(
         secrets_dir: holds signing secrets, URLs and header values, as `<namespace>/<name>`.
         destinations_dir: holds Apprise URLs, as `<namespace>/<name>`.
         pass_env: further variables of this process that commands get; `*` is a wildcard.
+        dashboard_url: where links lead, such as a proxy; empty: the address that a node reports.
 
     Raises:
-        ValueError: a secret is too short, is not base64 after `whsec_`, or needs a namespace.
+        ValueError: a secret is too short, is not base64 after `whsec_`, or needs a namespace;
+            or `dashboard_url` is invalid.
         ConfigError: destinations need Apprise, which is not installed.
     """
+    if dashboard_url and not _DASHBOARD_URL.fullmatch(dashboard_url):
+        raise ValueError(
+            "dashboard URL: expected http:// or https://, a host and an optional path, in at most "
+            "200 ASCII characters"
+        )
     known = dict(secrets or {})
     for name, secret in known.items():
         try:
@@ -96,7 +108,10 @@ def create_notify_worker(
     shell = ShellPolicy(pass_env=pass_env)
     signing = Secrets(secrets_dir, known)
     sendable = Secrets(secrets_dir)  # without `secrets`, which must never leave this process
-    destinations = None if destinations_dir is None else Destinations(destinations_dir)
+    pacer = Pacer()
+    destinations = (
+        None if destinations_dir is None else Destinations(destinations_dir, pacer, dashboard_url)
+    )
     allowed = policy or AddressPolicy()
     secure = tls or client_context()
 
@@ -113,19 +128,27 @@ def create_notify_worker(
                 )
             return destinations.send(context, target.destination)
         body = body_of(context)
+        link = link_of(context.event, dashboard_url) if context.event else ""
         if target.webhook is None:
             if not allow_commands:
                 raise AttemptFailed(
                     "commands are disabled on this sender: start it with --allow-commands",
                     kind="commands-refused",
                 )
-            return _run(context, target.command, body, shell)
+            return _run(context, target.command, body, link, shell)
         hook = target.webhook
+        url = hook.url or _secret_url(context, hook.url_secret, sendable)
+        with pacer.turn(context, (namespace_of(context), url)):
+            return post(context, hook, url, body, link)
+
+    def post(context: Context, hook: Webhook, url: str, body: bytes, link: str) -> dict[str, Any]:
         request = HttpPayload(
-            url=hook.url or _secret_url(context, hook.url_secret, sendable),
+            url=url,
             method="POST",
             headers=merge_headers(
                 {"Content-Type": "application/json"},
+                # Not in the body, because it can differ between attempts.
+                {"Link": f'<{link}>; rel="alternate"'} if link else {},
                 hook.headers,
                 _signed(context, hook, body, signing, int(clock())),
             ),
@@ -170,16 +193,17 @@ def body_of(context: Context) -> bytes:
     }
     if event is not None:
         value |= {
-            "job": event.job,
+            "job": event.job or None,
             "job_uid": str(event.job_uid),
             "run": event.run or None,
             "log_index": str(event.log_index),
             "attempt": event.attempt,
             "max_attempts": event.max_attempts,
             "fencing_token": str(event.fencing_token) if event.fencing_token else None,
+            "failure_streak": event.failure_streak,
             "error": (
-                {"kind": event.error_kind, "message": event.error_message}
-                if event.error_kind
+                {"kind": event.error_kind or value["event"], "message": event.error_message}
+                if event.error_kind or event.error_message
                 else None
             ),
         }
@@ -220,13 +244,14 @@ def _signed(
 
 
 def _run(
-    context: Context, command: Sequence[str], body: bytes, policy: ShellPolicy
+    context: Context, command: Sequence[str], body: bytes, link: str, policy: ShellPolicy
 ) -> dict[str, Any]:
     value = json.loads(body)
     env = {
         "TOCSIN_EVENT": value["event"],
         "TOCSIN_EVENT_JOB": value.get("job") or "",
         "TOCSIN_EVENT_RUN": value.get("run") or "",
+        "TOCSIN_EVENT_URL": link,
     }
     line = f"exec {shlex.join(command)}"
     return run_shell(context, ShellPayload(line, env=env, stdin=body.decode()), policy=policy)

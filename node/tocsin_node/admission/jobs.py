@@ -7,6 +7,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeVar
 
+import msgspec
 from google.protobuf.descriptor import EnumDescriptor
 from google.protobuf.message import Message
 from msgspec.structs import replace
@@ -77,7 +78,7 @@ CONTENT_TYPE = re.compile(r"[!-~]+(?: [!-~]+)*")
 _OVERLAP = from_proto(Overlap, job_pb2.OverlapPolicy)
 _MISFIRE = from_proto(Misfire, job_pb2.MisfirePolicy)
 _CONDITION = from_proto(Condition, job_pb2.AfterCondition)
-_EVENT = from_proto(EventKind, run_pb2.EventKind)
+_EVENT = from_proto(set(EventKind) - {EventKind.SUMMARY}, run_pb2.EventKind)
 _DST_GAP = from_proto(("skip", "next", "shift"), job_pb2.DstGap)
 _DST_FOLD = from_proto(("first", "second", "both"), job_pb2.DstFold)
 _ON_EXCLUDED = {0: OnExcluded.SKIP} | from_proto(OnExcluded, job_pb2.OnExcluded)
@@ -555,7 +556,26 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
         problem = f"got {len(job.notify.jobs)} jobs, allowed: at most {NOTIFY_JOBS_MAX}"
         faults.add(f"{where}.jobs", problem)
         return None
-    return Notify(tuple(sorted(events)), _watched(job, f"{where}.jobs", faults))
+    after_failures = _number_or(
+        job.notify.after_failures, 0, f"{where}.after_failures", faults, least=0, most=10_000
+    )
+    if after_failures and not {EventKind.DEAD_LETTER, EventKind.RECOVERED} & set(events):
+        problem = "got a value, allowed: none without the event DEAD_LETTER or RECOVERED"
+        faults.add(f"{where}.after_failures", problem)
+    summary_ms = _length_or(job.notify, "summary", 0, where, faults, least=SECOND_MS, most=DAY_MS)
+    if summary_ms and job.handler == "notify" and _names_program(job.payload):
+        problem = "got a duration, allowed: none for a webhook or command, which gets each event"
+        faults.add(f"{where}.summary", problem)
+    watched = _watched(job, f"{where}.jobs", faults)
+    return Notify(tuple(sorted(events)), watched, after_failures, summary_ms)
+
+
+def _names_program(payload: bytes) -> bool:
+    """Whether a payload of the handler `notify` has a webhook or a command."""
+    try:
+        return any(map(msgspec.json.decode(payload, type=dict).get, ("webhook", "command")))
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
 
 
 def _watched(job: job_pb2.Job, field: str, faults: Violations) -> tuple[str, ...]:

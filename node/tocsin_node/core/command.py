@@ -16,7 +16,7 @@ import msgspec
 from tocsin_node.core.access import Actor, NamespacePolicy, Principal, Token
 from tocsin_node.core.compat import Since, required_schema, trimmed
 from tocsin_node.core.model import (
-    OPT_IN_EVENTS,
+    RELEASED_EVENTS,
     SECOND_MS,
     AttemptOutcome,
     ByteLimits,
@@ -400,6 +400,16 @@ class RaiseOverdue(Command, frozen=True, tag=95):
     name: str  # of its `FinishDeadline`
 
 
+class ReportAlarms(Command, frozen=True, tag=90):
+    """Records how many alarms of one kind the leader has now."""
+
+    schema: ClassVar[int] = 6
+
+    kind: str
+    count: int
+    text: str
+
+
 class SaveCheckpoint(Command, frozen=True, tag=21):
     """Keeps what an attempt leaves for the next one, in case it does not come to its end."""
 
@@ -649,6 +659,7 @@ AnyCommand = (
     | LeaseUsed
     | RaiseAlert
     | RaiseOverdue
+    | ReportAlarms
     | UseSchema
     | SetByteLimits
     | BeginIncarnation
@@ -677,9 +688,10 @@ AnyCommand = (
 
 def _schema_of(spec: JobSpec) -> int:
     """An older release would read the definition without the subscription, and go its own way."""
-    if spec.notify is not None and not OPT_IN_EVENTS.isdisjoint(spec.notify.events):
-        return max(6, required_schema(spec))
-    return max(required_schema(spec), Command.schema if spec.notify is None else NOTIFY_SCHEMA)
+    if spec.notify is None:
+        return max(required_schema(spec), Command.schema)
+    released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
+    return max(required_schema(spec), NOTIFY_SCHEMA if released else 6)
 
 
 _encoder = msgspec.msgpack.Encoder()

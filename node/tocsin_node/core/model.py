@@ -113,6 +113,9 @@ class EventKind(enum.StrEnum):
     ALERT_CLEARED = "alert_cleared"  # by a run that succeeded
     OVERDUE = "overdue"  # see rules/overdue.py
     AUTO_PAUSED = "auto_paused"  # see rules/brakes.py
+    ALARM_RAISED = "alarm_raised"  # of the cluster; the event names no job
+    ALARM_CLEARED = "alarm_cleared"
+    SUMMARY = "summary"  # holds other events; it cannot be subscribed to
 
 
 # What a subscription stores if it names no events. Such a one also receives `OPT_IN_EVENTS`.
@@ -124,6 +127,9 @@ DEFAULT_EVENTS = (
 )
 # Only jobs that ask for them raise these. Naming them needs schema 6.
 OPT_IN_EVENTS = frozenset({EventKind.OVERDUE, EventKind.AUTO_PAUSED})
+RELEASED_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)  # the others need schema 6
+ALARM_EVENTS = frozenset({EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED})
+ALARM_WATCHERS = ""  # the key in `State.subscriptions` of those that want alarms
 
 
 class Notify(Record, frozen=True):
@@ -131,6 +137,8 @@ class Notify(Record, frozen=True):
 
     events: tuple[EventKind, ...]  # sorted
     jobs: tuple[str, ...] = ()  # full names, sorted; none: all of its namespace
+    after_failures: Annotated[int, Since(6)] = 0  # one dead letter per streak this long; 0: each
+    summary_ms: Annotated[int, Since(6)] = 0  # the least time between its runs; 0: one per event
 
 
 class Event(Record, frozen=True):
@@ -147,6 +155,16 @@ class Event(Record, frozen=True):
     token: int = 0  # of that attempt
     error_kind: str = ""
     error_message: str = ""  # shortened
+    streak: Annotated[int, Since(6)] = 0  # failed runs in a row, which the run extended or ended
+    events: Annotated[tuple[Event, ...], Since(6)] = ()  # of a summary, oldest first
+
+
+class Alarm(Record, frozen=True):
+    """The cluster's alarms of one kind, as subscriptions know them."""
+
+    kind: str
+    count: int
+    text: str
 
 
 class Dropped(Record, frozen=True):

@@ -19,6 +19,7 @@ from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import (
     FINAL_STATES,
+    Alarm,
     AlertState,
     BulkOperation,
     ByteLimits,
@@ -646,6 +647,14 @@ def _load_streak(state: State, row: tuple[str, int]) -> None:
     state.streaks[row[0]] = row[1]
 
 
+def _load_reported(state: State, row: tuple[str, tuple[str, ...]]) -> None:
+    state.reported[row[0]] = row[1]
+
+
+def _load_alarm(state: State, alarm: Alarm) -> None:
+    state.alarms[alarm.kind] = alarm
+
+
 def _load_dropped(state: State, dropped: Dropped) -> None:
     state.dropped_events[dropped.job] = dropped
 
@@ -792,6 +801,13 @@ _TABLES = (
     _Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
     _Table("pauses", Pause, lambda state: state.pauses.values(), State.put_pause),
     _Table("deadlines", FinishDeadline, lambda state: state.deadlines.values(), State.put_deadline),
+    _Table(
+        "reported",
+        tuple[str, tuple[str, ...]],
+        lambda state: state.reported.items(),
+        _load_reported,
+    ),
+    _Table("alarms", Alarm, lambda state: state.alarms.values(), _load_alarm),
 )
 
 _LOADERS: dict[str, _Loader] = {

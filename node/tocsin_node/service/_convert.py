@@ -171,6 +171,9 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
     if spec.notify is not None:
         proto.notify.events.extend(EVENT[kind] for kind in spec.notify.events)
         proto.notify.jobs.extend(spec.notify.jobs)
+        proto.notify.after_failures = spec.notify.after_failures
+        if spec.notify.summary_ms:
+            proto.notify.summary.FromMilliseconds(spec.notify.summary_ms)
     if spec.start_deadline_ms is not None:
         proto.start_deadline.FromMilliseconds(spec.start_deadline_ms)
     return proto
@@ -253,6 +256,9 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.fencing_token = stored.token
     proto.error_kind = stored.error_kind
     proto.error_message = excerpt(stored.error_message, ERROR_CHARS_MAX)
+    proto.failure_streak = stored.streak
+    for each in stored.events:
+        event(proto.events.add(), each)
 
 
 def _attempt(proto: run_pb2.Attempt, stored: Attempt) -> None:

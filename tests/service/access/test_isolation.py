@@ -78,6 +78,16 @@ async def test_each_item_is_checked_before_lookup_and_replay(red):
         assert "needs the role" in results[1].status.message
 
 
+async def test_subscribing_to_alarms_needs_admin(teams, red):
+    job = {"name": "red/alarms", "handler": "h", "queue": "red"}
+    job["notify"] = {"events": ["EVENT_KIND_ALARM_CLEARED"]}
+    for method, fields in (("CreateJob", {}), ("UpdateJob", {"allow_missing": True})):
+        assert (await red.error(method, job=job, **fields)).detail == {"role": "admin"}
+    (result,) = (await red.call("ApplyJobs", jobs=[job])).results
+    assert "to subscribe to cluster alarms" in result.status.message
+    await (await teams.user("admin")).call("CreateJob", job=job)
+
+
 async def test_overriding_a_payload_needs_editor(teams, red):
     operator = await teams.user("operator:red")
     await operator.trigger("red/job")

@@ -205,6 +205,10 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
         return []
     events = ", ".join(kind.lower() for kind in job.notify.events)
     fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
+    if job.notify.after_failures:
+        fields.append(("after failures", f"{job.notify.after_failures} in a row, once per streak"))
+    if job.notify.summary:
+        fields.append(("summary", f"every {shown_duration(job.notify.summary)}"))
     if job.dropped_event_count:
         last = shown_instant(job.last_dropped_event_time)
         fields.append(("dropped", f"{job.dropped_event_count} events, the last {last}"))

@@ -11,10 +11,15 @@ Costs one test per ended run while there is no subscription.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 from tocsin_node.core import shares
+from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
+    ALARM_WATCHERS,
     DEFAULT_EVENTS,
     OPT_IN_EVENTS,
+    Alarm,
     AttemptOutcome,
     Cause,
     Dropped,
@@ -29,8 +34,9 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
-from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import capacity, summaries
+from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -39,6 +45,8 @@ WAITING_MAX = 1_000  # runs of one subscription that have not ended
 RESERVED = 100  # of those, how many ignore the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # of an error's message that an event carries
 
+_URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
+_OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
 _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
 
 
@@ -52,12 +60,13 @@ def refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
         return None
     if state.dependants.get(name):
         return _chained(name)
-    for watched in spec.notify.jobs or (namespace_of(name),):
+    for watched in watched_by(name, spec.notify):
         others = state.subscriptions.get(watched, {})
         if name not in others and len(others) >= SUBSCRIPTIONS_MAX:
             return Rejected(
                 Reason.QUOTA_EXCEEDED,
-                f"{watched} has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions",
+                f"{watched or 'the cluster'} has reached its limit of {SUBSCRIPTIONS_MAX} "
+                "subscriptions",
             )
     return None
 
@@ -81,9 +90,10 @@ def run_ended(state: State, run: Run, streak: int) -> None:
     if run.state is RunState.FAILED:
         if _watched(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)
-            _tell(state, EventKind.DEAD_LETTER, run)
+            _tell(state, EventKind.DEAD_LETTER, run, streak)
     elif run.state is RunState.SUCCEEDED and state.failing.pop(run.job, None) is not None:
-        _tell(state, EventKind.RECOVERED, run)
+        _tell(state, EventKind.RECOVERED, run, streak)
+        state.reported.pop(run.job, None)
 
 
 def alert_raised(state: State, job: Job) -> None:
@@ -107,6 +117,26 @@ def _receives(notify: Notify, kind: EventKind) -> bool:
     return kind in notify.events or (kind in OPT_IN_EVENTS and notify.events == DEFAULT_EVENTS)
 
 
+def report_alarms(state: State, command: ReportAlarms) -> Result:
+    """Makes an event when a kind has more alarms than before, or none any more."""
+    watchers = state.subscriptions.get(ALARM_WATCHERS)
+    before = state.alarms.get(command.kind, Alarm(command.kind, 0, ""))
+    if not watchers or command.count == before.count:
+        return Applied(repeated=True)
+    if command.count:
+        state.alarms[command.kind] = Alarm(command.kind, command.count, command.text)
+        kind, text = EventKind.ALARM_RAISED, command.text
+    else:
+        del state.alarms[command.kind]
+        kind, text = EventKind.ALARM_CLEARED, before.text
+    if not 0 < command.count < before.count:
+        at = state.index, state.time_ms
+        event = Event(kind, "", 0, "", *at, error_kind=command.kind, error_message=text)
+        for job, notify in _receivers(state, watchers, event):
+            _deliver(state, job, notify, event)
+    return Applied()
+
+
 def _has_room(state: State, name: str, event: Event) -> bool:
     """Whether a subscription may get one more run.
 
@@ -116,7 +146,7 @@ def _has_room(state: State, name: str, event: Event) -> bool:
     unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
     if unfinished >= WAITING_MAX:
         return False
-    if state.schema >= 6 and (unfinished < RESERVED or event.kind is EventKind.ALERT_RAISED):
+    if state.schema >= 6 and (unfinished < RESERVED or event.kind in _URGENT):
         return True
     return capacity.room(state, shares.PENDING_RUNS, namespace_of(name)) > 0
 
@@ -127,7 +157,7 @@ def _watched(state: State, name: str) -> Job | None:
     return None if job is None or job.template.notify is not None else job
 
 
-def _tell(state: State, kind: EventKind, run: Run) -> None:
+def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
     last = run.attempts[-1] if run.attempts else None
     failed = last is not None and last.outcome is not AttemptOutcome.SUCCEEDED
     event = Event(
@@ -142,6 +172,7 @@ def _tell(state: State, kind: EventKind, run: Run) -> None:
         last.token if last is not None else 0,
         (last.error_kind or str(last.outcome)) if last is not None and failed else "",
         _event_error(state, last.error_message) if last is not None and failed else "",
+        streak,
     )
     _make(state, event)
 
@@ -165,25 +196,60 @@ def _make(state: State, event: Event) -> None:
         return
     own = state.subscriptions.get(event.job, {})
     all_ = state.subscriptions.get(namespace_of(event.job), {})
-    for name in sorted({**own, **all_}):
+    for job, notify in _receivers(state, {**own, **all_}, event):
+        if not notify.after_failures or event.kind not in _OF_STREAKS:
+            _deliver(state, job, notify, event)
+        elif _streak_is_news(state, job, notify, event) and _deliver(state, job, notify, event):
+            known = {_identity(state.jobs[name]) for name in (*own, *all_)}
+            reported = filter(known.__contains__, state.reported.get(event.job, ()))
+            state.reported[event.job] = (*reported, _identity(job))
+
+
+def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tuple[Job, Notify]]:
+    for name in sorted(names):
         job = state.jobs[name]
         notify = job.template.notify
         assert notify is not None, f"{name} is among the subscriptions and is none"
-        if not _receives(notify, event.kind) or job.paused:
-            continue
-        if not _has_room(state, name, event):
-            before = state.dropped_events.get(name)
-            count = 1 if before is None else before.count + 1
-            state.put_dropped(Dropped(name, count, state.time_ms, state.index))
-            continue
-        state.entry_events += 1
-        origin = Origin(
-            Cause.EVENT,
-            nominal_time_ms=None,
-            due_time_ms=state.time_ms,
-            create_time_ms=state.time_ms,
-            create_index=state.index,
-            event=event,
-        )
-        run_name = f"{name}/event-{state.index}-{state.entry_events}"
-        put_run(state, new_run(job, run_name, origin))
+        if _receives(notify, event.kind) and not job.paused:
+            yield job, notify
+
+
+def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:
+    """Whether a subscription with `after_failures` gets a dead letter or a recovery.
+
+    One that missed the Nth failure, for example while it was paused, gets the next one.
+    """
+    reported = _identity(job) in state.reported.get(event.job, ())
+    long_enough = event.streak >= notify.after_failures
+    if event.kind is EventKind.DEAD_LETTER:
+        return long_enough and not reported
+    return reported or (long_enough and EventKind.DEAD_LETTER not in notify.events)
+
+
+def _identity(job: Job) -> str:
+    return f"{job.name}#{job.uid}"
+
+
+def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
+    """Puts an event into a run of a subscription. False if it was dropped."""
+    name = job.name
+    if notify.summary_ms and summaries.join(state, job, event):
+        return True
+    if not _has_room(state, name, event):
+        before = state.dropped_events.get(name)
+        count = 1 if before is None else before.count + 1
+        state.put_dropped(Dropped(name, count, state.time_ms, state.index))
+        return False
+    state.entry_events += 1
+    due_ms = summaries.due_ms(state, job, notify.summary_ms) if notify.summary_ms else state.time_ms
+    origin = Origin(
+        Cause.EVENT,
+        nominal_time_ms=None,
+        due_time_ms=due_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        event=event,
+    )
+    run_name = f"{name}/event-{state.index}-{state.entry_events}"
+    put_run(state, new_run(job, run_name, origin))
+    return True

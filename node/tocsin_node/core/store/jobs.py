@@ -7,7 +7,7 @@ from collections.abc import Hashable
 from typing import TypeVar
 
 from tocsin_node.core.job_traits import has_links
-from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.model import ALARM_EVENTS, ALARM_WATCHERS, Job, Notify, namespace_of
 from tocsin_node.core.store.history import keep_version, leave_version, use_calendars
 from tocsin_node.core.store.keys import index_key, unindex_key
 from tocsin_node.core.store.run_index import OrderedSet
@@ -84,6 +84,7 @@ def drop_job(state: State, name: str) -> None:
     use_calendars(state, job.template, -1)
     state.failing.pop(name, None)
     state.streaks.pop(name, None)
+    state.reported.pop(name, None)
     state.retention.results.pop(name, None)
     state.dropped_events.pop(name, None)
     state.changed_jobs[name], state.has_edits = None, True
@@ -106,6 +107,9 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
             state.subscriptions.setdefault(watched, {})[job.name] = None
     if state.failing and not state.subscriptions:
         state.failing.clear()  # nobody keeps it from now on
+        state.reported.clear()
+    if state.alarms and ALARM_WATCHERS not in state.subscriptions:
+        state.alarms.clear()
 
 
 def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[bytes]]:
@@ -118,10 +122,16 @@ def by_namespace(names: list[str], payloads: list[bytes]) -> dict[str, list[byte
     return grouped
 
 
+def watched_by(name: str, notify: Notify) -> tuple[str, ...]:
+    """The keys of a subscription in `State.subscriptions`."""
+    watched = notify.jobs or (namespace_of(name),)
+    return watched if ALARM_EVENTS.isdisjoint(notify.events) else (*watched, ALARM_WATCHERS)
+
+
 def _watched_by(job: Job) -> tuple[str, ...]:
-    """What a subscription watches: jobs, or its namespace."""
+    """What a subscription watches: jobs or its namespace, and possibly alarms."""
     notify = job.template.notify
-    return () if notify is None else notify.jobs or (namespace_of(job.name),)
+    return () if notify is None else watched_by(job.name, notify)
 
 
 def _discard(index: dict[_K, OrderedSet], key: _K, name: str) -> None:

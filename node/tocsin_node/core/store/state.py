@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
+    Alarm,
     BulkOperation,
     ByteLimits,
     Calendar,
@@ -105,6 +106,7 @@ class State:
     __slots__ = (
         "access",
         "active",
+        "alarms",
         "alerts",
         "alone_index",
         "base",
@@ -150,6 +152,7 @@ class State:
         "pauses",
         "pending",
         "queue_leases",
+        "reported",
         "requests",
         "restored",
         "retention",
@@ -207,6 +210,9 @@ class State:
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
         self.failing: dict[str, int] = {}  # watched jobs, by the index of their first dead letter
         self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success
+        # By job, the subscriptions with `after_failures` that have its current streak.
+        self.reported: dict[str, tuple[str, ...]] = {}
+        self.alarms: dict[str, Alarm] = {}  # by kind, while a subscription wants alarms
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
         # What runs began with that this entry made: by a decision, or by the payload of a trigger.
         self.beginnings: dict[Decision | bytes | None, tuple[Origin, RunProgress]] = {}

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from tocsin_node.admission import Parent, RequestError, printable
-from tocsin_node.core.model import JobSpec, namespace_of
+from tocsin_node.core.model import ALARM_EVENTS, JobSpec, namespace_of
 from tocsin_node.core.store.access import Access, missing_grant
 
 ALL = "*"  # the scope that covers every namespace or queue
@@ -88,6 +88,8 @@ class Caller:
             is_dev: An admin needs no grant, because `tocsin dev` adds it when a run waits.
         """
         self.require(Role.EDITOR, namespace_of(name))
+        if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):
+            self.require(Role.ADMIN, purpose="to subscribe to cluster alarms")
         for after in spec.after:
             self.require(Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}")
         if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):

@@ -38,7 +38,8 @@ def _walk(message: object, caller: Caller) -> None:
 def _redact_run(run: run_pb2.Run) -> None:
     run.ClearField("result")
     if run.HasField("event"):
-        run.event.ClearField("error_message")
+        for event in (run.event, *run.event.events):
+            event.ClearField("error_message")
     for attempt in run.attempts:
         if attempt.HasField("error"):
             attempt.error.ClearField("message")

@@ -10,6 +10,7 @@ from typing import Any
 from tocsin.v1 import worker_pb2
 from tocsin_node.core.model import JobSpec, Origin, RunProgress
 from tocsin_node.leader.dispatch.sessions import Assigned
+from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 
 # Columns of times hold indexes into these lists of distinct values.
@@ -28,12 +29,14 @@ def put_assignments(
     *,
     in_groups: bool,
     in_columns: bool,
+    replica: Replica | None = None,
 ) -> int:
     """Fills a frame with leased runs, and returns the bytes of their payloads and checkpoints.
 
     Args:
         in_groups: the worker reads groups; otherwise each run is an item.
         in_columns: it also reads a group's optional columns, so different jobs can share a group.
+        replica: knows the dashboard that notifications link to.
     """
     frame.seq = seq
     size_bytes = 0
@@ -42,6 +45,8 @@ def put_assignments(
         first = members[0]
         size_bytes += sum(map(len, payloads)) + len(first.stage.checkpoint)
         common = _common(specs[0], first.origin, first.stage)
+        if first.origin.event is not None and replica is not None:
+            common.event.dashboard_url = _dashboard_url(replica)
         if not in_groups:
             _put_items(frame, common, group)
             continue
@@ -63,6 +68,12 @@ def put_assignments(
                 if values.count(values[0]) < len(values):
                     _put_column(wire, name, values)
     return size_bytes
+
+
+def _dashboard_url(replica: Replica) -> str:
+    """Prefers this node's dashboard, because this node is up."""
+    urls = replica.config.web_urls()
+    return urls.get(replica.engine.node_id) or next(iter(urls.values()), "")
 
 
 def _put_column(wire: worker_pb2.Assignments.Group, name: str, values: Sequence[Any]) -> None:

@@ -269,6 +269,7 @@ class SessionStream:
             runs,
             in_groups=self._reads_groups,
             in_columns=self._reads_columns,
+            replica=self._service.replica,
         )
         self._send(frame, size_bytes)
 

@@ -1,0 +1,140 @@
+"""The text of a chat or e-mail message about an event."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from tocsin import _display
+from tocsin.types import Event, EventKind
+
+OUTPUT_CHARS_MIN = 100  # even where the service's limit leaves less
+SUMMARY_LINES_MAX = 30
+SUMMARY_ERROR_CHARS = 120
+
+# The end of the title, and Apprise's notification type.
+_TITLES = {
+    EventKind.ATTEMPT_FAILED: ("failed and will be retried", "warning"),
+    EventKind.DEAD_LETTER: ("failed", "failure"),
+    EventKind.RECOVERED: ("recovered", "success"),
+    EventKind.ALERT_RAISED: ("has not succeeded in time", "failure"),
+    EventKind.ALERT_CLEARED: ("succeeded, and its alert is cleared", "success"),
+    EventKind.OVERDUE: ("is overdue", "failure"),
+    EventKind.AUTO_PAUSED: ("was paused after repeated failures", "failure"),
+    EventKind.ALARM_RAISED: ("raised", "failure"),
+    EventKind.ALARM_CLEARED: ("cleared", "success"),
+}
+_OTHER = ("reported an event", "info")
+_SEVERITIES = ("failure", "warning", "info", "success")
+# The starts of mentions, links, images and code blocks, in the dialects of common services.
+_ACTIVE = re.compile(
+    r"(?<![a-z0-9])@(?=\S)|@(?=everyone|here|channel)|<(?=[@!#]|users/|at\b|a\s|img\s|\w+:)"
+    r"|\](?=[(:\[])|:(?=//)|\bwww(?=\.)|`(?=`)",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True)
+class Style:
+    """What a service can show.
+
+    Attributes:
+        chars_max: of the title and body together.
+        fenced: it reads plain text as Markdown, so output needs a code block.
+    """
+
+    chars_max: int
+    fenced: bool = False
+
+
+def link_of(event: Event, dashboard_url: str = "") -> str:
+    """The dashboard's page for an event, or "" if there is no dashboard."""
+    base = (dashboard_url or event.dashboard_url).rstrip("/")
+    if not base:
+        return ""
+    if event.kind is EventKind.SUMMARY:
+        return f"{base}/"
+    if event.run:
+        return f"{base}/runs/{event.run}"
+    return f"{base}/jobs/{event.job}" if event.job else f"{base}/cluster"
+
+
+def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
+    """The title, plain text and severity of a message."""
+    events = event.events or [event]
+    severity = min((_TITLES.get(each.kind, _OTHER)[1] for each in events), key=_SEVERITIES.index)
+    title = _summary_title(event) if event.events else _title(event)
+    lines = [f"Time: {_time(events[0].time)}"]
+    if event.events:
+        lines[0] += f" to {_time(events[-1].time)}"
+    if event.attempt:
+        lines.append(f"Attempt: {event.attempt} of {event.max_attempts}")
+    if link:
+        lines.append(f"Dashboard: {link}")
+    command = f"run get {event.run}" if event.run else f"job get {event.job}"
+    lines.append(f"Details: tocsin {command if event.job else 'cluster status'}")
+    if event.error_kind and event.job:
+        lines.append(f"Error: {_inert(_display.escape(event.error_kind))}")
+    used = len(title) + sum(len(line) + 1 for line in lines) + 20  # for fences and separators
+    room = max(style.chars_max - used, OUTPUT_CHARS_MIN)
+    if event.events:
+        text = _summary(event, room)
+    else:
+        text = _display.shorten(_inert(_display.render(event.error_message).rstrip()), room)
+    if text:
+        lines.append(f"```\n{text}\n```" if style.fenced else text)
+    return title, "\n".join(lines), severity
+
+
+def _title(event: Event) -> str:
+    subject = f"Job {event.job}" if event.job else f"Cluster alarm ({event.error_kind})"
+    title = f"{subject} {_TITLES.get(event.kind, _OTHER)[0]}"
+    if event.failure_streak > 1 and event.kind is EventKind.DEAD_LETTER:
+        return f"{title} ({event.failure_streak} runs in a row)"
+    if event.failure_streak > 1 and event.kind is EventKind.RECOVERED:
+        return f"{title} after {event.failure_streak} failed runs"
+    return title
+
+
+def _summary_title(summary: Event) -> str:
+    counts = Counter(each.kind.lower().replace("_", " ") for each in summary.events)
+    parts = ", ".join(f"{kind}: {count}" for kind, count in counts.most_common())
+    return f"{len(summary.events)} events ({parts})"
+
+
+def _summary(summary: Event, room: int) -> str:
+    """One line for each job or alarm, with its newest event. Problems come first."""
+    groups: dict[str, list[Event]] = {}
+    for event in summary.events:
+        groups.setdefault(event.job or event.error_kind, []).append(event)
+
+    def rank(group: list[Event]) -> tuple[int, bool]:
+        return _SEVERITIES.index(_TITLES.get(group[-1].kind, _OTHER)[1]), bool(group[-1].job)
+
+    lines: list[str] = []
+    room -= len(f"and {len(groups)} more")
+    for group in sorted(groups.values(), key=rank)[:SUMMARY_LINES_MAX]:
+        newest = group[-1]
+        line = _title(newest) + (f" [{len(group)} events]" if len(group) > 1 else "")
+        if error := _display.last_line(
+            newest.error_message or newest.error_kind, SUMMARY_ERROR_CHARS
+        ):
+            line += f": {_inert(error)}"
+        room -= len(line) + 1
+        if room < 0:
+            break
+        lines.append(line)
+    if len(lines) < len(groups):
+        lines.append(f"and {len(groups) - len(lines)} more")
+    return "\n".join(lines)
+
+
+def _inert(text: str) -> str:
+    """Breaks up markup with a zero-width space, so that output cannot mention people or link."""
+    return _ACTIVE.sub("\\g<0>\u200b", text)
+
+
+def _time(time: datetime) -> str:
+    return f"{time.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

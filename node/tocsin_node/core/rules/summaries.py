@@ -1,0 +1,62 @@
+"""Collects the events of a subscription with `summary_ms` into few runs.
+
+An event joins the subscription's newest run if no worker has had that run yet. Otherwise it starts
+a run that is due one interval after the newest. A summary is therefore an ordinary replicated run,
+and is retried whole if its sender dies.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Event, EventKind, Job, Run, RunState, changed
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+EVENTS_MAX = 100  # in one summary
+# Further undelivered summaries are smaller, which bounds the memory that a dead receiver costs.
+FULL_SUMMARIES_MAX = 100
+EVENTS_MAX_BEHIND = 10
+ERROR_CHARS_MAX = 200  # of each event in a summary
+_SEARCHED_MAX = 10  # runs; test runs may be newer than the newest event
+
+
+def join(state: State, subscription: Job, event: Event) -> bool:
+    """Adds an event to a waiting run, if there is one with room."""
+    run = _newest(state, subscription)
+    if run is None or run.event is None or run.version != subscription.version:
+        return False
+    if run.state is not RunState.PENDING or run.last_token:
+        return False
+    own = state.run_indexes[subscription.name]
+    behind = len(own.pending) + len(own.active) > FULL_SUMMARIES_MAX
+    events = run.event.events or (_brief(run.event),)
+    if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
+        return False
+    # It names its own run, so a sender that predates summaries still points to the events.
+    summary = Event(EventKind.SUMMARY, run.job, run.uid, run.name, event.index, event.time_ms)
+    origin = replace(run.origin, event=replace(summary, events=(*events, _brief(event))))
+    put_run(state, changed(replace(run, origin=origin), revision=state.index))
+    return True
+
+
+def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
+    """When a new run of the subscription is due."""
+    run = _newest(state, subscription)
+    if run is None:
+        return state.time_ms
+    if run.due_time_ms > state.time_ms:  # that summary is full, and this one goes with it
+        return min(run.due_time_ms, state.time_ms + interval_ms)
+    return max(state.time_ms, run.due_time_ms + interval_ms)
+
+
+def _newest(state: State, subscription: Job) -> Run | None:
+    own = state.run_indexes.get(subscription.name)
+    names = () if own is None else islice(reversed(own.runs), _SEARCHED_MAX)
+    return next((run for run in map(state.runs.__getitem__, names) if run.event), None)
+
+
+def _brief(event: Event) -> Event:
+    return replace(event, error_message=event.error_message.rstrip("\r\n ")[-ERROR_CHARS_MAX:])

@@ -1,0 +1,66 @@
+"""Reports the leader's alarms to the log, where they become events for subscriptions.
+
+Alarms are compared by kind and number, because a text can contain a changing measurement.
+"""
+
+from __future__ import annotations
+
+from tocsin_node.core.command import ReportAlarms
+from tocsin_node.core.model import ALARM_WATCHERS
+from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.replica import Changes, Replica
+
+LOOK_MS = 5_000
+LASTS_MS = 30_000  # a shorter change, such as a node's restart, is not reported
+TEXT_CHARS_MAX = 1_024
+
+
+class AlarmEvents(LeaderLoop):
+    """Does nothing while no subscription asks for alarms."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__("alarm events")
+        self._replica = replica
+        self._since: dict[str, int] = {}  # when each kind began to differ from the log
+        self._idle = False
+        replica.subscribe(self._on_changes)
+
+    def _on_start(self) -> None:
+        self._since.clear()
+
+    def _on_changes(self, changes: Changes) -> None:
+        if self._idle and ALARM_WATCHERS in self._replica.state.subscriptions:
+            self._wake.set()
+
+    async def _pass(self) -> None:
+        state = self._replica.state
+        self._idle = ALARM_WATCHERS not in state.subscriptions
+        if self._idle:
+            self._since.clear()
+            await self._wake.wait(None)
+            return
+        active, now_ms = self._active(), self._replica.clock.now_ms()
+        self._since = {
+            kind: self._since.get(kind, now_ms)
+            for kind in sorted({*active, *state.alarms})
+            if len(active.get(kind, ())) != _count(self._replica, kind)
+        }
+        for kind, since_ms in list(self._since.items()):
+            if now_ms - since_ms >= LASTS_MS:
+                texts = active.get(kind, [])
+                report = ReportAlarms(kind, len(texts), "\n".join(texts)[:TEXT_CHARS_MAX])
+                await self._replica.execute(report, reserved=True)
+                del self._since[kind]
+        await self._wake.wait(LOOK_MS)
+
+    def _active(self) -> dict[str, list[str]]:
+        peers = self._replica.engine.peer_status()
+        down = [
+            f"node {peer.id} is not connected to the leader" for peer in peers if not peer.reachable
+        ]
+        return self._replica.alarms.by_kind(leads=True) | {"nodes": down}
+
+
+def _count(replica: Replica, kind: str) -> int:
+    reported = replica.state.alarms.get(kind)
+    return 0 if reported is None else reported.count
