@@ -42,7 +42,10 @@ UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # of one ApplyJobs call,
 BATCH_BYTES = 1024 * 1024  # and about so many bytes,
 BATCHES_MAX = 4  # and so many calls at a time
-_NEWER_FIELDS = "finish_within, pause_after_failures or a job that is created paused"
+_NEWER_FIELDS = (
+    "finish_within, pause_after_failures, notify_after_failures, notify_summary "
+    "or a job that is created paused"
+)
 
 
 def _is_newer(job: Job) -> bool:
