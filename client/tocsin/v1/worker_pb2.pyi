@@ -289,6 +289,7 @@ class Hello(_message.Message):
     READS_COLUMNS_FIELD_NUMBER: _builtins.int
     READS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     FORGOTTEN_TOKEN_FIELD_NUMBER: _builtins.int
+    FEATURES_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -331,6 +332,12 @@ class Hello(_message.Message):
     def held(self) -> _containers.RepeatedCompositeFieldContainer[Global___Lease]:
         """After a reconnect, the leases that this process still holds. At most 10,000."""
 
+    @_builtins.property
+    def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The optional parts of an assignment that this worker acts on. A run that uses one is assigned
+        only to a worker that names it. At most 64 names; unknown ones are ignored.
+        """
+
     def __init__(
         self,
         *,
@@ -347,10 +354,11 @@ class Hello(_message.Message):
         reads_columns: _builtins.bool = ...,
         reads_confirmations: _builtins.bool = ...,
         forgotten_token: _builtins.int = ...,
+        features: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

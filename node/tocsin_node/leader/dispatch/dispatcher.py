@@ -23,7 +23,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.leader.dispatch import explain
+from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
@@ -98,7 +98,7 @@ class Dispatcher(LeaderLoop):
             return why
         spec, blocked = state.template_of(run), self._placement.place_of(run.name) is BLOCKED
         offering = self.sessions.serving(spec.queue, spec.handler)
-        return explain.from_workers(spec, offering, blocked=blocked)
+        return explain.from_workers(spec, features.required_by(run), offering, blocked=blocked)
 
     # -- the loop ----------------------------------------------------------------------------------
 
@@ -273,7 +273,7 @@ class Dispatcher(LeaderLoop):
                 lost.append(Release(name, token, "its worker's session ended"))
             elif stage.cancel_requested:
                 lost.append(Release(name, token, stage.reason))
-            elif spec is not ticket.spec and not session.serves(spec):
+            elif spec is not ticket.spec and not session.serves(run):
                 lost.append(Release(name, token, "its definition changed"))
             else:
                 payload = state.payload_of(run)

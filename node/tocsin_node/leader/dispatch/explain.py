@@ -10,6 +10,7 @@ from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.sessions import Session
 
 
@@ -36,10 +37,15 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     return limits.explain(state, run, now_ms=now_ms)
 
 
-def unserved(queue: str, handler: str, offering: Sequence[Session]) -> str:
+def unserved(queue: str, handler: str, features: Features, offering: Sequence[Session]) -> str:
     """Why none of these sessions will take a run, however long it waits; "" if one may."""
     if not offering:
         return f"no worker offers handler {handler!r} on queue {queue!r}"
+    if not (offering := _supporting(features, offering)):
+        return (
+            f"no worker that offers handler {handler!r} on queue {queue!r} supports "
+            f"{' and '.join(features)}; upgrade one"
+        )
     if all(session.draining for session in offering):
         return f"all workers that offer handler {handler!r} on queue {queue!r} are draining"
     if all(session.draining or session.quiet for session in offering):
@@ -47,11 +53,17 @@ def unserved(queue: str, handler: str, offering: Sequence[Session]) -> str:
     return ""
 
 
-def from_workers(spec: JobSpec, offering: Sequence[Session], *, blocked: bool) -> str:
+def _supporting(features: Features, offering: Sequence[Session]) -> list[Session]:
+    return [session for session in offering if session.features.issuperset(features)]
+
+
+def from_workers(
+    spec: JobSpec, features: Features, offering: Sequence[Session], *, blocked: bool
+) -> str:
     """The reason for a run that the state would admit, given the sessions that serve it."""
-    if why := unserved(spec.queue, spec.handler, offering):
+    if why := unserved(spec.queue, spec.handler, features, offering):
         return why
-    taking = [session for session in offering if not session.draining]
+    taking = [session for session in _supporting(features, offering) if not session.draining]
     if not any(session.has_room() for session in taking):
         slots = sum(session.slots for session in taking)
         return f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"

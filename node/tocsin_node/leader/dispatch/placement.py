@@ -13,6 +13,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.capacity import JOB, Capacity, hold_scope, key_scope
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,
@@ -116,6 +117,7 @@ class Placement:
             ticket = Ticket(
                 origin.due_time_ms, number, name, job, namespace, spec, priority, size_bytes, own
             )
+            ticket.features = features.required_by(run)
             tickets[name] = ticket
             if not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
@@ -152,7 +154,8 @@ class Placement:
 
     def _block(self, ticket: Ticket, scope: Scope) -> None:
         ticket.place = BLOCKED
-        heap = self._blocked.setdefault(scope, {}).setdefault(self.ready.pool_of(ticket.spec), [])
+        pool = self.ready.pool_of(ticket.spec, ticket.features)
+        heap = self._blocked.setdefault(scope, {}).setdefault(pool, [])
         heappush(heap, (ticket.rank(), ticket))
 
     def leases_ended(self, ended: Iterable[tuple[str, JobSpec]]) -> None:

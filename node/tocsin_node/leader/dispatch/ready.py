@@ -3,8 +3,8 @@
 Namespaces of equal priority take turns, whatever their backlog. Within a namespace the earliest due
 time goes first. One priority level is worth `AGING_MS` of waiting, so no run starves.
 
-    Offer       the queues and handlers of a worker, shared by all workers that name the same
-    Pool        the (queue, handler) pairs served by the same offers and under the same queue limit
+    Offer       the queues, handlers and features of a worker, shared by all that name the same
+    Pool        the keys served by the same offers and under the same queue limit
     _Level      one priority of a pool: a heap of its ready queues, by their namespaces' turns
     ReadyQueue  one namespace of a level: a heap of tickets, by due time
 
@@ -26,6 +26,7 @@ import msgspec
 
 from tocsin_node.core.model import JobSpec, Scope, ScopeKind
 from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting that is worth one priority level
 SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it gives way
@@ -38,7 +39,7 @@ FIRST_TURNS = 2**24  # turn numbers that are reserved for the first turns of nam
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
-Key = tuple[str, str]  # queue, handler
+Key = tuple[str, str, Features]  # queue, handler, required features
 
 
 class Place(enum.Enum):
@@ -64,6 +65,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     priority: int  # after the cap of its namespace
     size_bytes: int = 0  # of the payload and the checkpoint
     job_runs: RunIndex | None = None  # None for a run that is granted as it is created
+    features: Features = ()  # that its worker must have
     place: Place = NOWHERE
 
     def rank(self) -> int:
@@ -75,6 +77,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
 class Offer:
     queues: frozenset[str]
     handlers: frozenset[str]
+    features: frozenset[str] = frozenset()
     # By priority, heaps of (turn, due time, ticket number, item id, level).
     heaps: dict[int, list[tuple[int, int, int, int, _Level]]] = field(default_factory=dict)
     item_ids: dict[_Level, int] = field(default_factory=dict)  # of each level's valid heap item
@@ -195,16 +198,19 @@ class ReadyOrder:
         yield from ((self._offers_by_queue, name) for name in offer.queues)
         yield from ((self._offers_by_handler, name) for name in offer.handlers)
 
-    def offers_for(self, queue: str, handler: str) -> frozenset[Offer]:
+    def offers_for(self, queue: str, handler: str, features: Features = ()) -> frozenset[Offer]:
         by_queue = self._offers_by_queue.get(queue, set())
-        return frozenset(by_queue.intersection(self._offers_by_handler.get(handler, ())))
+        offers = by_queue.intersection(self._offers_by_handler.get(handler, ()))
+        if features:
+            offers = {offer for offer in offers if offer.features.issuperset(features)}
+        return frozenset(offers)
 
     def _signature(self, key: Key) -> _Signature:
         offers, queue = self.offers_for(*key), (QUEUE, key[0])
         return offers, queue if self._has_limits(queue) else None, None if offers else key
 
-    def pool_of(self, spec: JobSpec) -> Pool:
-        key = spec.queue, spec.handler
+    def pool_of(self, spec: JobSpec, features: Features = ()) -> Pool:
+        key = spec.queue, spec.handler, features
         pool = self._pool_by_key.get(key)
         if pool is None:
             signature = self._signature(key)
@@ -293,7 +299,8 @@ class ReadyOrder:
     def _insert(self, tickets: Sequence[Ticket]) -> None:
         for ticket in tickets:
             ticket.place, spec, priority = READY, ticket.spec, ticket.priority
-            pool = self._pool_by_key.get((spec.queue, spec.handler)) or self.pool_of(spec)
+            key = spec.queue, spec.handler, ticket.features
+            pool = self._pool_by_key.get(key) or self.pool_of(spec, ticket.features)
             level = pool.levels.get(priority)
             if level is None:
                 offers, limited, _ = pool.signature

@@ -15,6 +15,7 @@ from heapq import heappop, heappush
 from typing import Protocol
 
 from tocsin_node.core.model import JobSpec, Run
+from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.leases import Leases
@@ -63,6 +64,7 @@ class Session:
     sdk: str
     labels: Mapping[str, str]
     stream: WorkerStream
+    features: frozenset[str] = frozenset()
     last_heartbeat_time_ms: int = 0
     draining: bool = False
     drain_deadline_ms: int | None = None  # as the worker said it; None: it finishes all that it has
@@ -84,8 +86,9 @@ class Session:
     def free_bytes(self) -> int:
         return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
 
-    def serves(self, spec: JobSpec) -> bool:
-        return spec.queue in self.queues and spec.handler in self.handlers
+    def serves(self, run: Run) -> bool:
+        offers = run.template.queue in self.queues and run.template.handler in self.handlers
+        return offers and self.features.issuperset(features.required_by(run))
 
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
@@ -146,7 +149,7 @@ class Sessions:
         self._wake = wake
         self.watchers: set[asyncio.Event] = set()
         self._sessions: dict[str, Session] = {}  # by instance id
-        self._offers: dict[tuple[frozenset[str], frozenset[str]], Offer] = {}
+        self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
         self._fleets: dict[Offer, _Fleet] = {}  # of the offers that have sessions
         self._turns = itertools.count(1)
         # Reason and deadline, by instance id, until the worker confirms that it is draining.
@@ -176,7 +179,7 @@ class Sessions:
             self.detach(older)
             older.stream.replaced()
         self._sessions[session.instance_id] = session
-        names = frozenset(session.queues), frozenset(session.handlers)
+        names = frozenset(session.queues), frozenset(session.handlers), session.features
         if names not in self._offers:
             self._drop_unused_offers()
             self._offers[names] = Offer(*names)

@@ -16,7 +16,8 @@ from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind,
 from tocsin_node.core.rules import brakes, holds, limits
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.dispatch import explain
+from tocsin_node.leader.dispatch import explain, features
+from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.service import _convert
 from tocsin_node.service.stalls import kinds
@@ -25,7 +26,6 @@ from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 RUNS_MAX = 1_000  # waiting runs of an edited job that are examined
 UPSTREAM_MAX = 32  # jobs that are examined behind one dependency
 
-Route = tuple[str, str]  # queue, handler
 # The sessions that serve a queue and handler; None on a node that is not the leader.
 Serving = Callable[[str, str], Sequence[Session] | None]
 
@@ -83,16 +83,17 @@ class Diagnosis:
             )
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
-        current = spec.queue, spec.handler
+        current = spec.queue, spec.handler, ()
         routes = self._waiting(job, current)
-        if current not in routes and not (job.paused or job.finished):
+        if all(route[:2] != current[:2] for route in routes) and not (job.paused or job.finished):
             routes[current] = _Waiting()  # a pause or a missing grant will stop its next run
         for route, waiting in routes.items():
             runs = waiting.count, tuple(waiting.names), waiting.since_ms
-            if route == current and (message := self._paused(ScopeKind.NAMESPACE, job.name)):
+            is_current = route[:2] == current[:2]
+            if is_current and (message := self._paused(ScopeKind.NAMESPACE, job.name)):
                 yield Stall(kinds.NAMESPACE_PAUSED, namespace_of(job.name), message, *runs)
             for kind, message in self._obstacles(job.name, route, has_runs=waiting.count > 0):
-                if route != current:
+                if not is_current:
                     yield Stall(kinds.STRANDED, route[0], f"stranded by an edit: {message}", *runs)
                     break
                 yield Stall(kind, route[0], message, *runs)
@@ -107,7 +108,7 @@ class Diagnosis:
             yield kinds.QUEUE_PAUSED, message
         elif has_runs:
             if route not in self._unserved:
-                sessions = self._serving(*route)
+                sessions = self._serving(queue, route[1])
                 known = sessions is not None
                 self._unserved[route] = explain.unserved(*route, sessions or ()) if known else ""
             if message := self._unserved[route]:
@@ -124,23 +125,25 @@ class Diagnosis:
         own = state.run_indexes.get(job.name)
         if own is None or not (own.pending or len(own.active) > own.held):
             return routes
-        uniform = not own.outdated and current == (job.template.queue, job.template.handler)
+        uniform = not own.outdated and current[:2] == (job.template.queue, job.template.handler)
         most = 4 * EXAMPLES if uniform else RUNS_MAX
         active = own.active if len(own.active) > own.held else ()
         newest = islice(reversed(own.pending), len(own.pending) > most)
         for name in chain(islice(active, most), islice(own.pending, most), newest):
             run = state.runs[name]
-            route, origin = (run.template.queue, run.template.handler), run.origin
+            route = run.template.queue, run.template.handler, features.required_by(run)
+            origin = run.origin
             is_later = origin.is_deferred and origin.due_time_ms > self._now_ms
-            if run.stage.lease is not None or (is_later and route == current):
+            if run.stage.lease is not None or (is_later and route[:2] == current[:2]):
                 continue
             if (waiting := routes.get(route)) is None:
                 waiting = routes[route] = _Waiting(since_ms=min(origin.due_time_ms, self._now_ms))
             waiting.count += 1
             if len(waiting.names) < EXAMPLES:
                 waiting.names.append(name)
-        if uniform and (count := own.queued(self._now_ms) + len(own.active) - own.held):
-            routes.setdefault(current, _Waiting()).count = count
+        count = own.queued(self._now_ms) + len(own.active) - own.held
+        if uniform and count and len(routes) <= 1:
+            routes.setdefault(next(iter(routes), current), _Waiting()).count = count
         return routes
 
     def _of_upstream(self, spec: JobSpec) -> Iterator[Stall]:

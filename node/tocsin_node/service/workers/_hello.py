@@ -15,6 +15,7 @@ NAME_LENGTH_MAX = 128
 QUEUES_MAX = 1_000
 HANDLERS_MAX = 1_000
 SLOTS_MAX = 10_000
+FEATURES_MAX = 64
 HELD_MAX = 10_000  # leases in one frame; a worker asks for no more than it may name
 LABELS_MAX = 32
 
@@ -46,6 +47,11 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
     elif not all(1 <= len(lease.run) <= RUN_NAME_LENGTH_MAX for lease in hello.held):
         allowed = f"run names of 1 to {RUN_NAME_LENGTH_MAX} characters"
         faults.expected("hello.held", "an empty or overlong run name", allowed)
+    if len(hello.features) > FEATURES_MAX:
+        faults.expected("hello.features", f"{len(hello.features)} names", f"at most {FEATURES_MAX}")
+    else:
+        for name in hello.features:
+            check_name(faults, "hello.features", name)
     if hello.sdk:
         check_name(faults, "hello.sdk", hello.sdk)
     _check_labels(faults, hello.labels)
@@ -59,6 +65,7 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
         sdk=hello.sdk,
         labels=dict(hello.labels),
         stream=stream,
+        features=frozenset(hello.features),
         last_heartbeat_time_ms=now_ms,
     )
 
