@@ -22,7 +22,7 @@ from tocsin.types import QueueKind
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-NAMESPACE_ROLES = ("viewer", "operator", "editor")
+NAMESPACE_ROLES = ("viewer", "operator", "editor", "owner")
 
 
 @dataclass

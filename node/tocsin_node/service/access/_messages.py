@@ -25,7 +25,8 @@ _PRINCIPAL = re.compile(r"[a-z0-9][a-z0-9._@-]{0,79}")
 _SCOPED = "|".join(role for role in Role if role not in CLUSTER_ROLES)
 _ROLE = re.compile(rf"{'|'.join(CLUSTER_ROLES)}|({_SCOPED}):(\*|{NAME_PART.pattern})")
 _ROLE_ALLOWED = (
-    "admin, monitor, backup, viewer:NAMESPACE, operator:NAMESPACE, editor:NAMESPACE, worker:QUEUE"
+    "admin, monitor, backup, viewer:NAMESPACE, operator:NAMESPACE, editor:NAMESPACE, "
+    "owner:NAMESPACE, worker:QUEUE"
 )
 
 

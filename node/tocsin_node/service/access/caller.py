@@ -18,6 +18,7 @@ class Role(StrEnum):
     VIEWER = "viewer"
     OPERATOR = "operator"
     EDITOR = "editor"
+    OWNER = "owner"
     WORKER = "worker"
     MONITOR = "monitor"
     BACKUP = "backup"
@@ -28,6 +29,7 @@ CLUSTER_ROLES = frozenset({Role.MONITOR, Role.BACKUP, Role.ADMIN})
 _INCLUDES: Mapping[Role, tuple[Role, ...]] = {
     Role.OPERATOR: (Role.VIEWER,),
     Role.EDITOR: (Role.VIEWER, Role.OPERATOR),
+    Role.OWNER: (Role.VIEWER, Role.OPERATOR, Role.EDITOR),
     Role.ADMIN: tuple(Role),
 }
 

@@ -59,6 +59,8 @@ class AccessService(ServiceBase):
         faults.refuse_if_any()
         if request.tokens:
             _require_auth(context)
+        if any(role.startswith("owner:") for each in request.principals for role in each.roles):
+            self._require_schema(6)
         command = commands.ApplyAccess(key, *body, request.reinstate)
         if not request.validate_only:
             return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
