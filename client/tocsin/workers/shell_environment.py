@@ -95,6 +95,12 @@ def environment(context: Context, payload: ShellPayload, base: Mapping[str, str]
     """A command's variables: `base`, then the job's, then the attempt's. Later ones win."""
     # Python buffers output to a pipe, which would leave the log of a hung script empty.
     env = {"PYTHONUNBUFFERED": "1", **base, "SHELL": payload.shell, **payload.env}
+    return env | attempt_variables(context)
+
+
+def attempt_variables(context: Context) -> dict[str, str]:
+    """The variables that describe an attempt, to a command or to a pod."""
+    env: dict[str, str] = {}
     env.update(
         TOCSIN_RUN=context.run,
         TOCSIN_JOB=context.job,
