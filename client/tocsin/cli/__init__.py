@@ -47,6 +47,7 @@ _COMMANDS = {
     "worker": ("tocsin.cli.worker", "Start, list and drain workers."),
     "fence": ("tocsin.cli.fence", "Guard external resources with fencing tokens."),
     "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
+    "import": ("tocsin.cli.importing", "Write job files from another scheduler's jobs."),
     "whoami": ("tocsin.cli.token", "Show your principal and roles."),
     "token": ("tocsin.cli.token", "Create, list and revoke tokens."),
     "credentials": ("tocsin.cli.credentials", "Keep credential files up to date."),

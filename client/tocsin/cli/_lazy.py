@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import keyword
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +19,7 @@ class LazyGroup(click.Group):
     """Lists and completes its subcommands without importing them.
 
     `lazy` maps a command's name to its module and its one-line summary. The module defines the
-    command under that name.
+    command under that name, with a final underscore if it is a Python keyword.
     """
 
     def __init__(self, *args: Any, lazy: Mapping[str, tuple[str, str]], **kwargs: Any) -> None:
@@ -31,13 +32,15 @@ class LazyGroup(click.Group):
         listed, module = self.commands.get(cmd_name), self._modules.get(cmd_name)
         if not listed or not module or (module.startswith("tocsin_node.") and not has_node()):
             return listed
-        command: click.Command = getattr(importlib.import_module(module), cmd_name)
+        attribute = f"{cmd_name}_" if keyword.iskeyword(cmd_name) else cmd_name
+        command: click.Command = getattr(importlib.import_module(module), attribute)
         command.short_help = listed.short_help
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(self._summaries(ctx))
+        if summaries := self._summaries(ctx):
+            with formatter.section("Commands"):
+                formatter.write_dl(summaries)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem  # noqa: PLC0415 - as click does

@@ -1,0 +1,1 @@
+"""Translates other schedulers' definitions into job files. Nothing here contacts a cluster."""

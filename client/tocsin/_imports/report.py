@@ -1,0 +1,65 @@
+"""The result of translating one definition: a job, and a verdict on each of its settings."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+Verdict = Literal["same", "different", "refused"]
+
+LABEL = "imported-from"  # Its value is the source, such as systemd.
+DEFINITIONS_MAX = 10_000  # in one import
+# None of the other schedulers stops running work when it is down itself.
+LEASE = "10m"
+LONGEST_ATTEMPT = "31d"
+
+
+class Refusal(Exception):
+    """A setting that cannot be translated. The message says why, and what to do instead."""
+
+
+@dataclass(frozen=True)
+class Finding:
+    """What became of one setting.
+
+    Attributes:
+        setting: As the source writes it, such as `OnCalendar=weekly`. Never a secret value.
+        detail: What it became, how it differs, or why it is refused and what to do.
+    """
+
+    setting: str
+    verdict: Verdict
+    detail: str
+
+
+@dataclass
+class Imported:
+    """One definition of another scheduler. If any setting is refused, no file is written.
+
+    Attributes:
+        name: Its name there. The job's name is derived from it.
+        where: The file or application that defines it.
+        job: The keys of its job file, except `job`, `queue` and the handover's `start`.
+        stop: The command or step that stops it in the old scheduler.
+    """
+
+    name: str
+    where: str
+    job: dict[str, Any] = field(default_factory=dict)
+    stop: str = ""
+    findings: list[Finding] = field(default_factory=list)
+
+    def same(self, setting: str, detail: str) -> None:
+        self.findings.append(Finding(setting, "same", detail))
+
+    def different(self, setting: str, how: str) -> None:
+        self.findings.append(Finding(setting, "different", how))
+
+    def refuse(self, setting: str, why_and_remedy: str) -> None:
+        self.findings.append(Finding(setting, "refused", why_and_remedy))
+
+    @property
+    def verdict(self) -> Verdict:
+        """The worst verdict of its settings."""
+        found = {finding.verdict for finding in self.findings}
+        return "refused" if "refused" in found else "different" if "different" in found else "same"
