@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cli import NOON
 from tocsin._quotas import QUOTAS
-from tocsin.access import AccessEvent, NamespacePolicy
+from tocsin.access import AccessEvent, AccessPolicy, NamespacePolicy
 from tocsin_node.core.shares import RESOURCES
 
 
@@ -27,6 +27,7 @@ def test_every_quota_of_the_cluster_can_be_set():
 )
 def test_grant_sets_only_the_given_settings(tocsin, client, options, expected):
     applied = []
+    client.get_access = AccessPolicy
     client.apply_access = lambda policy, merge: applied.extend(policy.namespaces) or []
     assert tocsin("access", "grant", "a", *options.split()).exit_code == 0
     assert applied == [NamespacePolicy("a", **expected)]

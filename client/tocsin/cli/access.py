@@ -23,7 +23,7 @@ from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Function, Settings, global_options, pass_settings
 from tocsin.cli.token import expires_option, expiry, issue, show_changes
-from tocsin.client._access import generate_token
+from tocsin.client._access import generate_token, team_of
 from tocsin.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -168,7 +168,9 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
 @access.command(short_help="Apply roles, grants and token hashes from a file.")
 @click.option("-f", "--file", required=True, metavar="FILE", help="Access file, or - for stdin.")
 @click.option(
-    "--prune", is_flag=True, help="Remove or revoke everything that the file does not list."
+    "--prune",
+    is_flag=True,
+    help="Remove or revoke all that the file does not list, except what owners manage.",
 )
 @click.option(
     "--reinstate",
@@ -267,7 +269,8 @@ def _prune_warnings(client: Client, stored: AccessPolicy, policy: AccessPolicy) 
     ended = {
         each.id
         for each in stored.tokens
-        if each.status in ("active", "suspended") and not each.parent_id and each.id not in listed
+        if each.status in ("active", "suspended")
+        and not (each.parent_id or each.id in listed or team_of(each.principal))
     }
     if not ended:
         return []

@@ -16,6 +16,7 @@ from tocsin.cli import _output, _plan
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._progress import Progress
 from tocsin.cli.token import show_changes
+from tocsin.client._access import team_of
 from tocsin.errors import FailedPrecondition, NotFound
 from tocsin.types import QueueKind
 
@@ -48,7 +49,8 @@ def offboard(
     """Remove the roles, jobs, calendars, limits and grants of the namespace TEAM.
 
     Worker roles are removed for the queues that no other namespace has. A principal that is left
-    without roles has its tokens revoked permanently. Deleting a job cancels and deletes its runs.
+    without roles has its tokens revoked permanently, as has every principal named TEAM:name.
+    Deleting a job cancels and deletes its runs.
 
     The command prints its plan and asks; without a terminal it needs --yes. It is safe to repeat.
 
@@ -125,17 +127,18 @@ def _plan_principals(
     team, shared_queues = policy.name, set(policy.queues) - own_queues
     roles = {f"{role}:{team}" for role in NAMESPACE_ROLES} | {f"worker:{q}" for q in own_queues}
     shared_roles = {f"worker:{queue}" for queue in shared_queues}
-    for principal in access.principals:
-        name = principal.name
+    # Owners go first, so that they cannot replace the tokens that are being revoked.
+    for principal in sorted(access.principals, key=lambda each: f"owner:{team}" not in each.roles):
+        name, is_own = principal.name, team_of(principal.name) == team
         # `access onboard` made this principal for the team, even if its queue is shared.
         lost = roles | shared_roles if name == f"{team}-worker" else roles
-        kept = [role for role in principal.roles if role not in lost]
+        kept = [role for role in principal.roles if role not in lost and not is_own]
         plan.warnings += [
             f"{name} keeps {role}, because another namespace has that queue"
             for role in kept
             if role in shared_roles
         ]
-        if len(kept) == len(principal.roles):
+        if len(kept) == len(principal.roles) and not is_own:
             continue
         if kept:
             plan.warnings.append(f"{name} keeps its tokens and the roles {', '.join(kept)}")
@@ -144,10 +147,10 @@ def _plan_principals(
             if token.principal == name and not token.parent_id and not is_final:
                 text = f"revoke token {token.id} of {name}"
                 plan.steps[text] = partial(client.revoke_token, token.id)
-        removed = ", ".join(role for role in principal.roles if role in lost)
-        plan.steps[f"remove {removed} from {name}"] = partial(
-            client.apply_access, AccessPolicy([Principal(name, kept)])
-        )
+        if removed := ", ".join(role for role in principal.roles if role not in kept):
+            plan.steps[f"remove {removed} from {name}"] = partial(
+                client.apply_access, AccessPolicy([Principal(name, kept)])
+            )
 
 
 def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:

@@ -43,7 +43,7 @@ expires_option = click.option(
     "--expires",
     type=DURATION,
     metavar="DURATION",
-    help="Token lifetime, such as 90d.  [default: no expiry]",
+    help="Token lifetime, such as 90d.  [default: 90d for NAMESPACE:name, otherwise no expiry]",
 )
 
 
@@ -70,7 +70,10 @@ def whoami(settings: Settings, /) -> None:
 @click.group()
 @global_options
 def token() -> None:
-    """Create, list, revoke and reactivate tokens. Needs the admin role.
+    """Create, list, revoke and reactivate tokens.
+
+    An admin manages all tokens. An owner of a namespace creates, lists and revokes those of the
+    principals named NAMESPACE:name.
 
     \b
     Examples:
@@ -87,7 +90,7 @@ def token() -> None:
     multiple=True,
     metavar="ROLE",
     help="Role to add to the principal: viewer:NAMESPACE, operator:NAMESPACE, editor:NAMESPACE, "
-    "worker:QUEUE, monitor, backup or admin. Repeatable.",
+    "owner:NAMESPACE, worker:QUEUE, monitor, backup or admin. Repeatable.",
 )
 @expires_option
 @click.option(
@@ -112,11 +115,13 @@ def create(
     """Create a token for PRINCIPAL and write it to a new credential file.
 
     All tokens of a principal share its roles. To rotate a token, create another one without
-    --role, deploy it, then revoke the old one.
+    --role, deploy it, then revoke the old one. An owner must name the principal NAMESPACE:name;
+    in the default file name, the colon becomes a dash.
 
     \b
     Examples:
       tocsin token create ann --role operator:billing --expires 90d
+      tocsin token create billing:ci --role editor:billing
       tocsin token create prometheus --role monitor --bare
     """
     if not roles:
@@ -124,7 +129,7 @@ def create(
             if all(each.name != principal for each in client.get_access().principals):
                 raise click.UsageError(f"{principal!r} is a new principal, so it needs --role")
     issued = generate_token(principal, expiry(expires))
-    path = file or Path(f"{principal}.{'token' if bare else 'cred'}")
+    path = file or Path(f"{principal.replace(':', '-')}.{'token' if bare else 'cred'}")
     issue(settings, AccessPolicy([Principal(principal, roles)]), {path: issued}, bare=bare)
 
 

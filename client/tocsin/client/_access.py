@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 
 from tocsin._convert import access as convert
 from tocsin._transport.credentials import new_token, token_hash
@@ -24,10 +24,19 @@ from tocsin.v1 import access_pb2
 
 FOLLOW_INTERVAL_S = 1.0
 TOKENS_PER_REQUEST = 2_500  # with their principals, the most records that a request may have
+TEAM_TOKEN_LIFETIME = timedelta(days=90)  # the longest that an owner may give
+
+
+def team_of(principal: str) -> str:
+    """The namespace of a principal named `NAMESPACE:name`; otherwise ""."""
+    team, colon, _ = principal.partition(":")
+    return team if colon and team != "oidc" else ""
 
 
 def generate_token(principal: str, expire_time: datetime | None = None) -> IssuedToken:
     """A token that becomes valid once it is applied."""
+    if expire_time is None and team_of(principal):
+        expire_time = datetime.now(UTC).replace(microsecond=0) + TEAM_TOKEN_LIFETIME
     secret = new_token()
     return IssuedToken(Token(token_hash(secret).hex(), principal, expire_time), secret)
 
@@ -40,7 +49,7 @@ def _has_newer_settings(policy: NamespacePolicy) -> bool:
 
 
 class AccessCalls(ServiceCalls):
-    """Access control. All but `whoami` and the session methods need the admin role."""
+    """Access control. Most methods need the admin role."""
 
     async def whoami(self) -> Identity:
         """Returns the caller's principal, roles and namespaces."""
@@ -60,11 +69,12 @@ class AccessCalls(ServiceCalls):
     ) -> list[str]:
         """Replaces the listed principals and namespace policies, and adds the listed tokens.
 
-        Needs the admin role.
+        Needs the admin role. An owner may list only its namespace's principals, which are named
+        `NAMESPACE:name`, and new tokens for them.
 
         Args:
             merge: Add to existing roles and grants instead of replacing them.
-            prune: Remove or revoke everything that is not listed.
+            prune: Remove or revoke everything that is not listed, except what owners manage.
             reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours.
 
         Returns:
@@ -94,7 +104,10 @@ class AccessCalls(ServiceCalls):
             )
 
     async def get_access(self) -> AccessPolicy:
-        """Returns all principals, namespace policies and non-root tokens. Needs the admin role."""
+        """Returns all principals, namespace policies and non-root tokens.
+
+        Needs the admin role. An owner gets those that belong to its namespaces.
+        """
         request, found = (
             access_pb2.ListAccessRequest(page_size=PAGE_SIZE),
             access_pb2.ListAccessResponse(),
@@ -124,9 +137,10 @@ class AccessCalls(ServiceCalls):
     async def create_token(
         self, principal: str, roles: Sequence[str] = (), *, expire_time: datetime | None = None
     ) -> IssuedToken:
-        """Creates a token. Needs the admin role.
+        """Creates a token. Needs the admin role, or `owner` for a principal `NAMESPACE:name`.
 
-        The roles are added to the principal, and so to all its tokens.
+        The roles are added to the principal, and so to all its tokens. Without `expire_time`, the
+        token of such a principal lasts 90 days, and any other never expires.
 
         Raises:
             FailedPrecondition: The cluster has no access control (AUTH_DISABLED).
@@ -139,7 +153,7 @@ class AccessCalls(ServiceCalls):
     async def revoke_token(self, token_id: str, *, request_id: str | None = None) -> Token:
         """Permanently revokes a token and its sessions, and closes their streams.
 
-        Needs the admin role.
+        Needs the admin role, or `owner` for a principal named `NAMESPACE:name`.
 
         Raises:
             NotFound: The token does not exist.

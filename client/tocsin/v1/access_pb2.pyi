@@ -32,11 +32,14 @@ class Principal(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ROLES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """1 to 80 of a-z 0-9 . _ - @, beginning with a letter or digit. `root` is reserved."""
+    """1 to 80 of a-z 0-9 . _ - @, beginning with a letter or digit. `root` is reserved.
+    Or `NAMESPACE:name`, which that namespace's owners manage. It can only be a viewer, operator or
+    editor of the namespace, or a worker of a queue that no other namespace has.
+    """
     @_builtins.property
     def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """`admin`, `monitor`, `backup`, `viewer:NAMESPACE`, `operator:NAMESPACE`, `editor:NAMESPACE` or
-        `worker:QUEUE`. The scope `*` means all. At most 200.
+        """`admin`, `monitor`, `backup`, `viewer:NAMESPACE`, `operator:NAMESPACE`, `editor:NAMESPACE`,
+        `owner:NAMESPACE` or `worker:QUEUE`. The scope `*` means all. At most 200.
         """
 
     def __init__(
@@ -323,7 +326,9 @@ class ApplyAccessRequest(_message.Message):
     merge: _builtins.bool
     """Add to existing roles and grants, and keep quotas that are not set here."""
     prune: _builtins.bool
-    """Remove the principals and policies, and revoke the tokens, that are not listed."""
+    """Remove the principals and policies, and revoke the tokens, that are not listed. Principals
+    named `NAMESPACE:name` and their tokens are kept.
+    """
     validate_only: _builtins.bool
     """Report the changes without making them."""
     request_id: _builtins.str
@@ -404,19 +409,25 @@ class ListAccessRequest(_message.Message):
 
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    PARENT_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
     """1 to 1,000 records; default 1,000."""
     page_token: _builtins.str
     """From the previous page."""
+    parent: _builtins.str
+    """Only this namespace's policy, its principals named `NAMESPACE:name`, and their tokens.
+    Default: everything for an admin, and for an owner, those of its namespaces.
+    """
     def __init__(
         self,
         *,
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
+        parent: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "parent", b"parent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class AccessServiceStub(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`.
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
     """
 
     def __init__(self, channel):
@@ -78,7 +79,8 @@ class AccessServiceStub(object):
 
 
 class AccessServiceServicer(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`.
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
     """
 
     def WhoAmI(self, request, context):
@@ -190,7 +192,8 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AccessService(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`.
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
     """
 
     @staticmethod

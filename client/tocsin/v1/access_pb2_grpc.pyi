@@ -31,7 +31,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class AccessServiceStub:
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`."""
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -58,7 +60,9 @@ class AccessServiceStub:
 
 @_typing.type_check_only
 class AccessServiceAsyncStub(AccessServiceStub):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`."""
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     WhoAmI: _aio.UnaryUnaryMultiCallable[_access_pb2.WhoAmIRequest, _access_pb2.WhoAmIResponse]  # type: ignore[assignment]
@@ -81,7 +85,9 @@ class AccessServiceAsyncStub(AccessServiceStub):
     """Reads the access log."""
 
 class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`."""
+    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
+    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """
 
     @_abc_1.abstractmethod
     def WhoAmI(

@@ -11,6 +11,12 @@ ROOT = "root"  # the principal of the tokens in `auth.admins`
 TOKEN_ID_LENGTH = 16
 
 
+def team_of(principal: str) -> str:
+    """The namespace of a principal named `NAMESPACE:name`, whose owners manage it; otherwise ""."""
+    team, colon, _ = principal.partition(":")
+    return team if colon and team != "oidc" else ""  # `oidc:` marks single sign-on
+
+
 class Principal(Record, frozen=True):
     """A person or program. All its tokens have the same roles."""
 

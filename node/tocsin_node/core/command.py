@@ -595,6 +595,7 @@ class ApplyAccess(Command, frozen=True, tag=61):
     merge: bool = False  # add to existing roles and grants instead
     prune: bool = False  # remove or revoke everything that is not listed
     reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
+    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
 
 
 class RevokeToken(Command, frozen=True, tag=62):
@@ -602,6 +603,7 @@ class RevokeToken(Command, frozen=True, tag=62):
 
     request: RequestKey
     name: str  # the token's id
+    by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
 
 
 class OpenSession(Command, frozen=True, tag=63):

@@ -31,6 +31,7 @@ class Reason(enum.StrEnum):
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
     RUN_LAPSED = "RUN_LAPSED"  # the ledger says that its occurrence was skipped
     UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
+    PERMISSION_DENIED = "PERMISSION_DENIED"  # beyond what an owner or a team's principal may have
     TOKEN_EXISTS = "TOKEN_EXISTS"  # noqa: S105
     TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"

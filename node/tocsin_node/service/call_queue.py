@@ -64,7 +64,7 @@ class CallQueue:
         """
         caller = context.caller
         # Without principals, namespaces take turns.
-        taker = namespace if caller is ANONYMOUS else caller.name
+        taker = namespace if caller is ANONYMOUS else caller.party
         if not self._turns.try_acquire(taker):
             with self._queued.hold(holder(caller, namespace), 1 + request.ByteSize() // UNIT_BYTES):
                 await self._wait(taker, context.timeout_s())

@@ -56,7 +56,7 @@ class CallContext:
         sent_ms = min(self.request_time_ms, now_ms)  # the caller's clock may be ahead
         if self.caller is ANONYMOUS:
             return RequestKey(request_id, digest, sent_ms)
-        scope = namespace or self.namespace or f"@{self.caller.name}"
+        scope = namespace or self.namespace or f"@{self.caller.party}"
         return RequestKey(request_id, digest, sent_ms, scope, self.actor())
 
     def timeout_s(self) -> float:

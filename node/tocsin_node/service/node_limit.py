@@ -17,7 +17,9 @@ def holder(caller: Caller, namespace: str) -> str:
     if namespace and namespace != ALL:
         return namespace
     readable = caller.scopes[Role.VIEWER]
-    return next(iter(readable)) if len(readable) == 1 and ALL not in readable else f"@{caller.name}"
+    return (
+        next(iter(readable)) if len(readable) == 1 and ALL not in readable else f"@{caller.party}"
+    )
 
 
 class NodeLimit:

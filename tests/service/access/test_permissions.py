@@ -10,29 +10,31 @@ from tests.support.api import config
 from tocsin._transport.credentials import new_token
 from tocsin_node.service.access import guard
 
-ROLES = ("viewer:red", "operator:red", "editor:red", "worker:red", "monitor", "backup", "")
+TEAM = ("viewer:red", "operator:red", "editor:red", "owner:red")
+ROLES = (*TEAM, "worker:red", "monitor", "backup", "")
 
 # The roles besides admin that may call each method. Deliberately separate from the method table.
 ALLOWED = {
     method: roles
     for roles, methods in {
         ROLES: "WhoAmI GetStatus RequireSchema ListEndpoints OpenSession CloseSession",
-        ROLES[:3]: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
+        TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",
-        ROLES[1:3]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
+        TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns""",
-        ("editor:red",): """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
+        TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
+        ("owner:red",): "ApplyAccess ListAccess RevokeToken",
         ("worker:red",): "Session AdvanceFence",
-        ROLES[:4]: "GetFence",
-        ROLES[1:4]: "LocateLog",
-        ROLES[:5]: "ListWorkers ListQueues GetQueue ListDemand",
-        (*ROLES[:3], "monitor"): "ListUsage ListStalls",
+        ROLES[:5]: "GetFence",
+        ROLES[1:5]: "LocateLog",
+        ROLES[:6]: "ListWorkers ListQueues GetQueue ListDemand",
+        (*TEAM, "monitor"): "ListUsage ListStalls",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
-            TrustClock PreviewTzdata ApplyTzdata ApplyAccess ListAccess PlanAccess RevokeToken
+            TrustClock PreviewTzdata ApplyTzdata PlanAccess
             ListAccessEvents AddMember RemoveMember""",
     }.items()
     for method in methods.split()
@@ -90,8 +92,9 @@ async def test_each_role_may_call_exactly_its_methods(teams_on_three):
                     assert code in ("OK", "INVALID_ARGUMENT", "NOT_FOUND"), (node, role, method)
 
 
-async def test_no_method_accepts_a_name_in_another_namespace(teams):
-    red = await teams.user("editor:red")
+@pytest.mark.parametrize("role", ["editor:red", "owner:red"])
+async def test_no_method_accepts_a_name_in_another_namespace(teams, role):
+    red = await teams.user(role)
     tried = 0
     for method, rpc in RPCS.items():
         for namespace, prefix in (("blue", "blue/"), ("default", "")):

@@ -8,11 +8,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
-from tocsin_node.core.access import NamespacePolicy, Principal, Token
+from tocsin_node.core.access import NamespacePolicy, Principal, Token, team_of
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, teams
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
 
@@ -72,7 +72,7 @@ def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
         added = sum(name not in stored for name in wanted)
         if added and len(stored) + added > RECORDS_MAX:
             return _too_many(kind)
-    return None
+    return teams.cannot_apply(state, command)
 
 
 def plan(state: State, command: ApplyAccess) -> list[Change]:
@@ -137,7 +137,7 @@ def _removal_note(removed: list[str]) -> str:
 
 
 def _principal_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
-    access = state.access
+    access, grants = state.access, teams.Grants(state.access, command)
     reinstated = sorted(_reinstated(state, command), key=lambda each: each.reinstate_until_ms)
     pruned_roles = {each.principal: each.pruned_roles for each in reinstated}
     for wanted in command.principals:
@@ -146,13 +146,26 @@ def _principal_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
             new = Principal(old.name, _union(old.roles, new.roles))
         elif command.merge and new.name in pruned_roles:
             new = Principal(new.name, _union(pruned_roles[new.name], new.roles))
-        if new != old:
-            removed = [role for role in (old.roles if old else ()) if role not in new.roles]
-            text = f"principal {new.name}: roles {_listed(new.roles)}"
-            yield Change(text + _removal_note(removed), new)
-    if command.prune:
-        for name in sorted(access.principals.keys() - {each.name for each in command.principals}):
-            yield Change(f"principal {name}: removed", access.principals[name], removed=True)
+        yield from _role_change(old, grants.confined(new))
+    if command.prune or command.namespaces:
+        listed = {each.name for each in command.principals}
+        affected = (name for name in access.principals if command.prune or ":" in name)
+        for name in sorted(name for name in affected if name not in listed):
+            old = access.principals[name]
+            if team_of(name):
+                yield from _role_change(old, grants.confined(old))
+            elif command.prune:
+                yield Change(f"principal {name}: removed", old, removed=True)
+    for idle in teams.idle_principals(state, command) if command.by_owner else ():
+        yield Change(f"principal {idle.name}: removed", idle, removed=True)
+
+
+def _role_change(old: Principal | None, new: Principal) -> Iterator[Change]:
+    if new != old:
+        removed = [role for role in (old.roles if old else ()) if role not in new.roles]
+        yield Change(
+            f"principal {new.name}: roles {_listed(new.roles)}{_removal_note(removed)}", new
+        )
 
 
 def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
@@ -163,13 +176,17 @@ def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
         if stays_revoked or (old is None and _is_stale(state, wanted)):
             continue
         new = replace(wanted, create_time_ms=old.create_time_ms if old else state.time_ms)
+        if command.by_owner:
+            new = teams.shortened(state, new)
         if new != old:
             until = f" until {utc_text(new.expire_time_ms)}" if new.expire_time_ms else ""
             yield Change(f"token {new.id} of {new.principal}: valid{until}", new)
     if command.prune:
         listed = {token.id for token in command.tokens}
         for token in state.access.tokens.values():
-            if token.id not in listed and not token.revoked and not token.parent:
+            if not (
+                token.id in listed or token.revoked or token.parent or team_of(token.principal)
+            ):
                 text = f"token {token.id} of {token.principal}: revoked"
                 yield Change(text, _pruned(state, token))
 
@@ -216,7 +233,8 @@ def open_session(state: State, command: OpenSession) -> Result:
         same = (old.sha256, old.parent) == (token.sha256, token.parent)
         return Applied(old, repeated=True) if same else _token_exists(token)
     siblings = [key for key, each in tokens.items() if each.parent == token.parent]
-    if len(siblings) >= SESSIONS_PER_TOKEN_MAX:
+    most = teams.SESSIONS_PER_TOKEN_MAX if team_of(token.principal) else SESSIONS_PER_TOKEN_MAX
+    if len(siblings) >= most:
         del tokens[siblings[0]]
     _drop_tokens(state, ())
     if len(tokens) >= 2 * RECORDS_MAX:

@@ -26,7 +26,9 @@ def apply_as(
             return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
     result = rule(state, command)
     if isinstance(result, Applied) and not result.repeated:
-        administrative = isinstance(command, _ADMINISTRATIVE)
+        # An owner's changes count against its namespace, so they cannot evict an admin's.
+        team = getattr(command, "by_owner", "")
+        administrative = isinstance(command, _ADMINISTRATIVE) and not team
         for target in _targets(state, command, result.value):
             state.access.append(
                 AccessEvent(
@@ -36,7 +38,7 @@ def apply_as(
                     actor.principal,
                     actor.token_id,
                     actor.action,
-                    target,
+                    f"{team}/access: {target}" if team else target,
                     administrative,
                 ),
                 state.schema,

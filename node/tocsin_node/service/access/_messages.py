@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import NAME_PART, QUEUE_ALLOWED, Violations
-from tocsin_node.core.access import ROOT, AccessEvent, NamespacePolicy, Principal, Token
+from tocsin_node.core.access import ROOT, AccessEvent, NamespacePolicy, Principal, Token, team_of
 from tocsin_node.core.shares import RESOURCES
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import CLUSTER_ROLES, Role
@@ -22,6 +22,7 @@ RECORDS_MAX = 5_000  # in one request
 
 _QUOTAS = [each.quota for each in RESOURCES if each.quota]
 _PRINCIPAL = re.compile(r"[a-z0-9][a-z0-9._@-]{0,79}")
+_TEAM_PRINCIPAL = re.compile(rf"{NAME_PART.pattern}:{NAME_PART.pattern}")
 _SCOPED = "|".join(role for role in Role if role not in CLUSTER_ROLES)
 _ROLE = re.compile(rf"{'|'.join(CLUSTER_ROLES)}|({_SCOPED}):(\*|{NAME_PART.pattern})")
 _ROLE_ALLOWED = (
@@ -66,12 +67,29 @@ def hexadecimal(text: str, length: int, field: str, faults: Violations) -> str:
 
 
 def _principal(proto: access_pb2.Principal, field: str, faults: Violations) -> Principal:
+    if team := team_of(proto.name):
+        return _team_principal(proto, team, field, faults)
     if not _PRINCIPAL.fullmatch(proto.name) or proto.name == ROOT:
         allowed = f"1 to 80 of a-z 0-9 . _ - @, beginning with a letter or digit, except {ROOT}"
         faults.expected(f"{field}.name", proto.name, allowed)
     return Principal(
         proto.name, _names(proto.roles, _ROLE, _ROLE_ALLOWED, f"{field}.roles", faults)
     )
+
+
+def _team_principal(
+    proto: access_pb2.Principal, team: str, field: str, faults: Violations
+) -> Principal:
+    if not _TEAM_PRINCIPAL.fullmatch(proto.name):
+        faults.expected(f"{field}.name", proto.name, f"NAMESPACE:name, each part {QUEUE_ALLOWED}")
+        return Principal(proto.name)
+    roles = _names(proto.roles, _ROLE, _ROLE_ALLOWED, f"{field}.roles", faults)
+    own = [f"{role}:{team}" for role in (Role.VIEWER, Role.OPERATOR, Role.EDITOR)]
+    for role in filter(_ROLE.fullmatch, roles):
+        if role not in own and (role == "worker:*" or not role.startswith("worker:")):
+            allowed = f"{', '.join(own)} or worker:QUEUE for a principal named {team}:NAME"
+            faults.expected(f"{field}.roles", role, allowed)
+    return Principal(proto.name, roles)
 
 
 def _namespace(

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from tocsin_node.admission import Parent, RequestError, printable
+from tocsin_node.core.access import team_of
 from tocsin_node.core.model import ALARM_EVENTS, JobSpec, namespace_of
 from tocsin_node.core.store.access import Access, missing_grant
 
@@ -48,6 +49,11 @@ class Caller:
     def scopes(self) -> Mapping[Role, frozenset[str]]:
         """Where the caller holds each role, directly or through a stronger one."""
         return _scopes(self.roles)
+
+    @functools.cached_property
+    def party(self) -> str:
+        """Whose turns and limits its calls use. A team gains none by adding principals."""
+        return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:
         scopes = self.scopes[role]

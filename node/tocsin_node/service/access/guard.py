@@ -145,7 +145,7 @@ class Guard:
     @contextlib.asynccontextmanager
     async def stream(self, method: Method, context: CallContext) -> AsyncIterator[None]:
         """Counts a stream, and interrupts it when the caller's token or roles change."""
-        key = context.caller.name, method.name
+        key = context.caller.party, method.name
         most = WORKER_STREAMS_MAX if Role.WORKER in method.permission.roles else STREAMS_MAX
         if self._configured and self._stream_counts[key] >= most:
             message = f"{key[0]} has reached its limit of {most} {context.action} streams"

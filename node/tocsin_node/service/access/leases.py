@@ -8,6 +8,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from tocsin_node.admission import RequestError
+from tocsin_node.core.access import team_of
 from tocsin_node.core.batch import Successes
 from tocsin_node.core.command import Complete, Release, SaveCheckpoint
 from tocsin_node.core.model import namespace_of
@@ -30,6 +31,8 @@ def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
     lease = run.stage.lease
     if lease is not None and lease.token == token:
         return lease.instance_id.startswith(f"{caller.name}/")
+    if team_of(caller.name) not in ("", namespace_of(name)):  # the queue was another team's before
+        return False
     return caller.has(Role.WORKER, state.queue_of(run))
 
 

@@ -35,6 +35,7 @@ class Permission:
 
 ANY_TOKEN = Permission(())
 ADMIN = Permission((Role.ADMIN,))
+ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))  # the handler confines an owner
 MONITOR = Permission((Role.MONITOR,))
 BACKUP = Permission((Role.BACKUP,))
 

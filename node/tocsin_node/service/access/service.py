@@ -11,14 +11,14 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.access import TOKEN_ID_LENGTH, Token
+from tocsin_node.core.access import TOKEN_ID_LENGTH, Token, team_of
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert, status
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
-from tocsin_node.service.access import _messages
+from tocsin_node.service.access import _messages, owners
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -51,7 +51,7 @@ class AccessService(ServiceBase):
     async def ApplyAccess(  # noqa: N802
         self, request: access_pb2.ApplyAccessRequest, context: CallContext
     ) -> access_pb2.ApplyAccessResponse:
-        faults = Violations()
+        faults, team = Violations(), owners.applying_team(context.caller, request)
         body = (*_messages.read_policy(request, faults), request.merge, request.prune)
         # Only when set, so that a retry through an older leader has the same fingerprint.
         newer = ["reinstate"] if request.reinstate else []
@@ -59,9 +59,9 @@ class AccessService(ServiceBase):
         faults.refuse_if_any()
         if request.tokens:
             _require_auth(context)
-        if any(role.startswith("owner:") for each in request.principals for role in each.roles):
+        if any(map(_needs_schema_6, request.principals)):
             self._require_schema(6)
-        command = commands.ApplyAccess(key, *body, request.reinstate)
+        command = commands.ApplyAccess(key, *body, request.reinstate, by_owner=team)
         if not request.validate_only:
             return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
         await self._fresh(False, context)
@@ -77,6 +77,7 @@ class AccessService(ServiceBase):
         faults = Violations()
         size = admission.page_size(request.page_size, faults, default=PAGE_SIZE_MAX)
         faults.refuse_if_any()
+        shows = owners.listing_filter(context.caller, request.parent)
         position = decode_token(request.page_token, "ListAccess") or (0, "")
         await self._fresh(False, context)
         access, now_ms = self._replica.state.access, self._replica.clock.now_ms()
@@ -92,9 +93,10 @@ class AccessService(ServiceBase):
             (access.tokens, response.tokens, lambda each: _messages.token_proto(each, now_ms)),
         )
         for number, (records, listed, convert) in enumerate(tables):
-            for name in heapq.nsmallest(
-                size + 1, [key for key in records if (number, key) > position]
-            ):
+            names = [
+                key for key, each in records.items() if (number, key) > position and shows(each)
+            ]
+            for name in heapq.nsmallest(size + 1, names):
                 proto = convert(records[name])
                 if not page.takes(proto.ByteSize()):
                     response.next_page_token = encode_token(position, "ListAccess")
@@ -137,7 +139,11 @@ class AccessService(ServiceBase):
         token_id = _messages.hexadecimal(request.id, TOKEN_ID_LENGTH, "id", faults)
         key = self._key(context, "RevokeToken", request.request_id, faults, token_id)
         faults.refuse_if_any()
-        token = await self._execute(commands.RevokeToken(key, token_id), context)
+        team = ""
+        if not context.caller.has(Role.ADMIN):
+            await self._fresh(False, context)
+            team = owners.revoking_team(context.caller, self._replica.state.access, token_id)
+        token = await self._execute(commands.RevokeToken(key, token_id, team), context)
         return access_pb2.RevokeTokenResponse(token=self._shown(token))
 
     async def OpenSession(  # noqa: N802
@@ -206,6 +212,12 @@ class AccessService(ServiceBase):
 
     def _shown(self, token: Token) -> access_pb2.Token:
         return _messages.token_proto(token, self._replica.clock.now_ms())
+
+
+def _needs_schema_6(principal: access_pb2.Principal) -> bool:
+    """Older nodes cannot read the owner role, and do not confine a team's principals."""
+    is_owner = any(role.startswith(f"{Role.OWNER}:") for role in principal.roles)
+    return is_owner or bool(team_of(principal.name))
 
 
 def _require_auth(context: CallContext) -> None:
