@@ -225,7 +225,7 @@ def test_the_log_and_snapshots_keep_a_definition(sample, config):
 
 def test_the_client_has_every_field():
     assert {field.name for field in dataclasses.fields(Job)} == set(FIELDS)
-    assert set(JobFields.__annotations__) == DEFINED - {"handler", "schedules"} | {"etag"}
+    assert set(JobFields.__annotations__) == DEFINED - {"handler"} | {"etag"}
     assert DEFINED_ATTRIBUTES == DEFINED
 
 

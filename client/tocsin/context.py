@@ -46,7 +46,8 @@ class Context:
         job: The job's name, `namespace/job`.
         attempt: The attempt's number, from 1.
         max_attempts: The run's attempt limit.
-        nominal_time: The instant that the schedule names. None for a triggered run.
+        nominal_time: The instant that the schedule names. None for a triggered run. A run that
+            `Job.after` started has the nominal time and the covered times of its upstream run.
         due_time: The nominal time plus jitter, or the time of the trigger.
         covers_from: The first nominal time that the run covers.
         covers_to: The last nominal time that the run covers.

@@ -343,6 +343,8 @@ class Event:
             RECOVERED, the number that the success ended.
         events: For SUMMARY, its events, oldest first, each with the end of its error message.
         dashboard_url: The address of the dashboard, if a node serves one. Set only in a handler.
+        nominal_time, covers_from_time, covers_to_time, covers_count, upstream: Those of the
+            affected run.
     """
 
     kind: EventKind
@@ -359,6 +361,11 @@ class Event:
     failure_streak: int = 0
     events: Sequence[Event] = ()
     dashboard_url: str = field(default="", compare=False)
+    nominal_time: datetime | None = None
+    covers_from_time: datetime | None = None
+    covers_to_time: datetime | None = None
+    covers_count: int = 0
+    upstream: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -655,7 +662,8 @@ class Run:
         state: The state when the run was read.
         state_reason: Why it failed, was cancelled or is still waiting.
         cause: Why it was created.
-        nominal_time: The instant that the schedule names. None for a triggered run.
+        nominal_time: The instant that the schedule names. None for a triggered run. A run that
+            `Job.after` started has the nominal time and the covered times of its upstream run.
         due_time: The nominal time plus jitter, or the time that the trigger asked for.
         attempts: Oldest first. Only the newest 20 finished attempts are kept.
         progress: The handler's last reported progress, 0 to 1.

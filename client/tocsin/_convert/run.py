@@ -82,6 +82,11 @@ def _from_event(event: run_pb2.Event) -> Event:
         failure_streak=event.failure_streak,
         events=tuple(map(_from_event, event.events)),
         dashboard_url=event.dashboard_url,
+        nominal_time=optional_time(event, "nominal_time"),
+        covers_from_time=optional_time(event, "covers_from_time"),
+        covers_to_time=optional_time(event, "covers_to_time"),
+        covers_count=event.covers_count,
+        upstream=event.upstream,
     )
 
 

@@ -69,6 +69,7 @@ def print_run(run: Run) -> None:
             ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
             *([("why", run.state_reason)] if run.state_reason else []),
             ("cause", run.cause),
+            *([("upstream", run.upstream)] if run.upstream else []),
             *_event_fields(run),
             ("nominal time", shown_instant(run.nominal_time)),
             ("due time", shown_instant(run.due_time, milliseconds=True)),

@@ -126,11 +126,14 @@ def list_(
     if limit and len(runs) > limit:
         runs = runs[:limit]
         _output.note(f"showing the newest {limit}: --limit 0 shows all")
+    # The name of a run that `after` started does not show which time it works for.
+    inherits = any(run.upstream and run.nominal_time for run in runs)
     _output.show_list(
         settings,
         runs,
         [
             Column("RUN", lambda run: run.name),
+            Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not inherits),
             Column("STATE", lambda run: run.state),
             Column("ATTEMPTS", lambda run: f"{run.attempt_count}/{run.max_attempts}", right=True),
             Column(

@@ -41,6 +41,7 @@ _declared: weakref.WeakKeyDictionary[Any, dict[str, _Declared]] = weakref.WeakKe
 class JobFields(TypedDict, total=False):
     """What else a job that is made from a handler may say; see Job."""
 
+    schedules: Sequence[Schedule]
     after: Sequence[After | str]
     queue: str
     payload: bytes
@@ -113,6 +114,11 @@ def job_of(
         raise TypeError(
             f"{key} is a key of job files and @worker.job; here, use {_FILE_WORDS[key]}"
         )
+    if "schedules" in fields:  # as `Job` calls it
+        if schedule != ():
+            raise TypeError("give schedule or schedules, not both")
+        schedule, fields = fields["schedules"], fields.copy()
+        del fields["schedules"]
     if args is not None and "payload" in fields:
         raise TypeError("args and payload are mutually exclusive")
     if isinstance(handler, str):

@@ -206,6 +206,11 @@ class Event(_message.Message):
     FAILURE_STREAK_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     DASHBOARD_URL_FIELD_NUMBER: _builtins.int
+    NOMINAL_TIME_FIELD_NUMBER: _builtins.int
+    COVERS_FROM_TIME_FIELD_NUMBER: _builtins.int
+    COVERS_TO_TIME_FIELD_NUMBER: _builtins.int
+    COVERS_COUNT_FIELD_NUMBER: _builtins.int
+    UPSTREAM_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
@@ -234,6 +239,10 @@ class Event(_message.Message):
     """
     dashboard_url: _builtins.str
     """The address of the dashboard, if a node serves one. Set only in a worker's assignment."""
+    covers_count: _builtins.int
+    """The number of nominal times that it covers."""
+    upstream: _builtins.str
+    """The run that started the affected run through `Job.after`, or empty."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""
@@ -241,6 +250,18 @@ class Event(_message.Message):
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """For SUMMARY, its events, oldest first, each with the end of its error message."""
+
+    @_builtins.property
+    def nominal_time(self) -> _timestamp_pb2.Timestamp:
+        """The affected run's nominal time. Unset if it has none."""
+
+    @_builtins.property
+    def covers_from_time(self) -> _timestamp_pb2.Timestamp:
+        """The first nominal time that the affected run covers."""
+
+    @_builtins.property
+    def covers_to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last nominal time that it covers."""
 
     def __init__(
         self,
@@ -259,10 +280,15 @@ class Event(_message.Message):
         failure_streak: _builtins.int = ...,
         events: _abc.Iterable[Global___Event] | None = ...,
         dashboard_url: _builtins.str = ...,
+        nominal_time: _timestamp_pb2.Timestamp | None = ...,
+        covers_from_time: _timestamp_pb2.Timestamp | None = ...,
+        covers_to_time: _timestamp_pb2.Timestamp | None = ...,
+        covers_count: _builtins.int = ...,
+        upstream: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "run", b"run", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -358,7 +384,9 @@ class Run(_message.Message):
     """How many more attempts a drain may stop without counting. See `Job.uncounted_drains`."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
-        """The occurrence's nominal time, in whole seconds. Unset for a triggered run."""
+        """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
+        `Job.after` started has the nominal time and the covered times of its upstream run.
+        """
 
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:

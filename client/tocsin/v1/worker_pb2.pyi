@@ -579,7 +579,9 @@ class Assignments(_message.Message):
 
         @_builtins.property
         def nominal_time(self) -> _timestamp_pb2.Timestamp:
-            """The instant that the schedule names. Unset for a triggered run."""
+            """The instant that the schedule names. Unset for a triggered run. A run that `Job.after`
+            started has the nominal time and the covered times of its upstream run.
+            """
 
         @_builtins.property
         def due_time(self) -> _timestamp_pb2.Timestamp:

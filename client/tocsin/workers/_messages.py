@@ -69,6 +69,8 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     lines = [f"Time: {_time(events[0].time)}"]
     if event.events:
         lines[0] += f" to {_time(events[-1].time)}"
+    if event.nominal_time:
+        lines.append(f"Scheduled for: {_time(event.nominal_time)}")
     if event.attempt:
         lines.append(f"Attempt: {event.attempt} of {event.max_attempts}")
     if link:

@@ -334,6 +334,8 @@ def _values(context: Context) -> dict[str, str]:
     """What the places of a payload stand for."""
     return {
         "attempt": str(context.attempt),
+        "covers_from": _shown(context.covers_from),
+        "covers_to": _shown(context.covers_to),
         "due_time": _shown(context.due_time),
         "fencing_token": str(context.fencing_token),
         "handler": context.handler,
@@ -343,6 +345,7 @@ def _values(context: Context) -> dict[str, str]:
         "nominal_time": _shown(context.nominal_time),
         "queue": context.queue,
         "run": context.run,
+        "upstream_run": context.upstream_run,
     }
 
 

@@ -32,6 +32,8 @@ TIMEOUT_S_MAX = 86_400.0
 PLACES = frozenset(
     {
         "attempt",
+        "covers_from",
+        "covers_to",
         "due_time",
         "fencing_token",
         "handler",
@@ -41,6 +43,7 @@ PLACES = frozenset(
         "nominal_time",
         "queue",
         "run",
+        "upstream_run",
     }
 )
 

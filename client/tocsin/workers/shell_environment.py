@@ -110,6 +110,8 @@ def attempt_variables(context: Context) -> dict[str, str]:
         TOCSIN_FENCING_TOKEN=str(context.fencing_token),
         TOCSIN_COVERS_COUNT=str(context.covers_count),
     )
+    if context.upstream_run:
+        env["TOCSIN_UPSTREAM_RUN"] = context.upstream_run
     if context.span_traceparent or context.trigger_traceparent:
         env.update(TRACEPARENT=context.traceparent, TRACESTATE=context.tracestate)
     times = {

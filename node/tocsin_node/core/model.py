@@ -141,6 +141,15 @@ class Notify(Record, frozen=True):
     summary_ms: Annotated[int, Since(6)] = 0  # the least time between its runs; 0: one per event
 
 
+class Period(Record, frozen=True):
+    """The scheduled time that a run works for, and the nominal times that it covers."""
+
+    nominal_time_ms: int
+    from_ms: int
+    to_ms: int
+    count: int
+
+
 class Event(Record, frozen=True):
     """What a run of a subscription tells of."""
 
@@ -157,6 +166,8 @@ class Event(Record, frozen=True):
     error_message: str = ""  # shortened
     streak: Annotated[int, Since(6)] = 0  # failed runs in a row, which the run extended or ended
     events: Annotated[tuple[Event, ...], Since(6)] = ()  # of a summary, oldest first
+    period: Annotated[Period | None, Since(6)] = None  # of the run
+    upstream: Annotated[str, Since(6)] = ""  # of the run
 
 
 class Alarm(Record, frozen=True):
@@ -452,6 +463,16 @@ class Origin(Record, frozen=True):
     upstream: str = ""  # the run that this one comes after
     event: Event | None = None  # what it tells of, as a run of a subscription
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
+    # The period of the upstream run. It is no occurrence of this job, which has no nominal time.
+    inherited: Annotated[Period | None, Since(6)] = None
+
+    @property
+    def period(self) -> Period | None:
+        """The run's own scheduled time, or the one that it inherited through `after`."""
+        if (time_ms := self.nominal_time_ms) is None:
+            return self.inherited
+        first_ms, last_ms = self.covers_from_ms or time_ms, self.covers_to_ms or time_ms
+        return Period(time_ms, first_ms, last_ms, self.covers_count)
 
     @property
     def is_deferred(self) -> bool:

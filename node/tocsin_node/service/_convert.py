@@ -5,7 +5,7 @@ from __future__ import annotations
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin._display import excerpt
-from tocsin.v1 import calendar_pb2, job_pb2, run_pb2
+from tocsin.v1 import calendar_pb2, job_pb2, run_pb2, worker_pb2
 from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.model import (
     FINAL_STATES,
@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
     OnExcluded,
     Outcome,
     Overlap,
+    Period,
     Range,
     Run,
     RunState,
@@ -59,6 +60,16 @@ def put_time(field: Timestamp, time_ms: int | None) -> None:
         field.seconds, rest_ms = divmod(time_ms, SECOND_MS)
         field.nanos = rest_ms * 1_000_000
         field.SetInParent()  # the epoch is all zeros, and still is set
+
+
+def put_period(
+    proto: run_pb2.Run | run_pb2.Event | worker_pb2.Assignments.Item, period: Period | None
+) -> None:
+    if period is not None:
+        put_time(proto.nominal_time, period.nominal_time_ms)
+        put_time(proto.covers_from_time, period.from_ms)
+        put_time(proto.covers_to_time, period.to_ms)
+        proto.covers_count = period.count
 
 
 def job(state: State, stored: Job) -> job_pb2.Job:
@@ -225,10 +236,8 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         hand_retry_count=stored.hand_retry_count,
     )
     put_time(proto.start_deadline_time, rules.deadline_ms(state, stored))
-    put_time(proto.nominal_time, stored.nominal_time_ms)
+    put_period(proto, stored.origin.period)
     put_time(proto.due_time, stored.due_time_ms)
-    put_time(proto.covers_from_time, stored.covers_from_ms)
-    put_time(proto.covers_to_time, stored.covers_to_ms)
     put_time(proto.create_time, stored.create_time_ms)
     if stored.event is not None:
         event(proto.event, stored.event)
@@ -257,6 +266,8 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.error_kind = stored.error_kind
     proto.error_message = excerpt(stored.error_message, ERROR_CHARS_MAX)
     proto.failure_streak = stored.streak
+    proto.upstream = stored.upstream
+    put_period(proto, stored.period)
     for each in stored.events:
         event(proto.events.add(), each)
 

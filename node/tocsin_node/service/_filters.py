@@ -58,7 +58,7 @@ _COMPARE: Mapping[str, Callable[[int, int], bool]] = {
 _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     "created": lambda run: run.create_time_ms,
     "due": lambda run: run.due_time_ms,
-    "nominal": lambda run: run.nominal_time_ms,
+    "nominal": lambda run: period.nominal_time_ms if (period := run.origin.period) else None,
     "ended": lambda run: run.end_time_ms if run.state in FINAL_STATES else None,
 }
 

@@ -167,7 +167,7 @@ def outcomes_as_configured(history: History) -> Iterator[str]:
         have = {
             _ms(run.nominal_time)
             for run in history.runs
-            if run.job == job.name and run.nominal_time is not None
+            if run.job == job.name and run.nominal_time is not None and not run.upstream
         }
         for time_ms in sorted(set(job.expect) - have):
             yield f"{job.name}: {utc_name(time_ms)} should have its own run but has none"

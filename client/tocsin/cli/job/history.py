@@ -172,7 +172,7 @@ def explain(
         if isinstance(time, RelativeTime):
             time = _recent_time(client, name, time, stale=stale)
         run = _run_named(client, name, stale=stale) if time is None and "/" in name else None
-        if run is not None and run.nominal_time is None:
+        if run is not None and (run.nominal_time is None or run.upstream):
             found = [_story_of(run)]
         elif run is not None and run.nominal_time is not None:
             found = client.explain(run.job, run.nominal_time, stale_ok=stale)

@@ -94,6 +94,7 @@ def start(state: State, ended: Run) -> None:
             create_time_ms=state.time_ms,
             create_index=state.index,
             upstream=ended.name,
+            inherited=ended.origin.period if state.schema >= 6 else None,
         )
         run = new_run(job, run_name(name, ended), origin)
         if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):

@@ -12,7 +12,17 @@ from itertools import chain
 from msgspec.structs import replace
 
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Cause, Job, Overlap, Pause, Run, RunState, changed, utc_text
+from tocsin_node.core.model import (
+    Cause,
+    Job,
+    Overlap,
+    Pause,
+    Period,
+    Run,
+    RunState,
+    changed,
+    utc_text,
+)
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -82,8 +92,8 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
 def cover(state: State, job: Job, new: Run) -> bool:
     """Lets the newest held run stand for a new dependent run, if the job holds enough already.
 
-    The covering run takes over the newer upstream run. If this returns False, the caller must
-    store `new`.
+    The covering run takes over the newer upstream run, and spans the periods of both. If this
+    returns False, the caller must store `new`.
     """
     if not is_holding(state, job.name):
         return False
@@ -98,6 +108,14 @@ def cover(state: State, job: Job, new: Run) -> bool:
         state.pauses[job.name] = replace(pause, newest=new.name)
         return False
     count = max(newest.covers_count, 1) + 1
-    origin = replace(newest.origin, upstream=new.upstream, covers_count=count)
+    period = _span(newest.origin.inherited, new.origin.inherited)
+    origin = replace(newest.origin, upstream=new.upstream, covers_count=count, inherited=period)
     put_run(state, changed(replace(newest, origin=origin), revision=state.index))
     return True
+
+
+def _span(older: Period | None, newer: Period | None) -> Period | None:
+    if older is None or newer is None:
+        return older or newer
+    from_ms, to_ms = min(older.from_ms, newer.from_ms), max(older.to_ms, newer.to_ms)
+    return Period(newer.nominal_time_ms, from_ms, to_ms, older.count + newer.count)

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
+
 from tocsin_node.core import shares
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
@@ -110,7 +112,8 @@ def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -
     """Raises an event that is described by a message instead of an attempt."""
     if state.subscriptions:
         when = state.index, state.time_ms
-        _make(state, Event(kind, job.name, job.uid, run, *when, error_message=message))
+        event = Event(kind, job.name, job.uid, run, *when, error_message=message)
+        _make(state, _about(state, event, state.runs.get(run)))
 
 
 def _receives(notify: Notify, kind: EventKind) -> bool:
@@ -174,7 +177,14 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
     )
-    _make(state, event)
+    _make(state, _about(state, event, run))
+
+
+def _about(state: State, event: Event, run: Run | None) -> Event:
+    """Adds the time that a run works for to an event."""
+    if run is None or state.schema < 6:
+        return event
+    return replace(event, period=run.origin.period, upstream=run.upstream)
 
 
 def _event_error(state: State, message: str) -> str:

@@ -128,6 +128,7 @@ def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
         origin.covers_to_ms,
         origin.covers_count,
         origin.upstream,
+        origin.inherited,
         origin.event,
         origin.trace,
     )
@@ -148,10 +149,8 @@ def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Ass
     )
     common.lease_duration.FromMilliseconds(lease.duration_ms)
     common.attempt_timeout.FromMilliseconds(spec.attempt_timeout_ms)
-    _convert.put_time(common.nominal_time, origin.nominal_time_ms)
+    _convert.put_period(common, origin.period)
     _convert.put_time(common.due_time, origin.due_time_ms)
-    _convert.put_time(common.covers_from_time, origin.covers_from_ms)
-    _convert.put_time(common.covers_to_time, origin.covers_to_ms)
     if origin.event is not None:
         _convert.event(common.event, origin.event)
     if origin.trace is not None:
