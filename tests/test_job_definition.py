@@ -81,6 +81,19 @@ SAMPLES = {
     },
     "labels": {"labels": {"team": "pay"}},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
+    "needs": {
+        "schedules": [{"every": "90s"}],
+        "needs": [
+            {
+                "job": "team/first",
+                "only_last": True,
+                "offset": "-80s",
+                "ignore_skipped": True,
+                "fail_fast": True,
+            }
+        ],
+        "needs_timeout": "81s",
+    },
     "calendars": {"exclusions": ["team/holidays"], "on_excluded": "ON_EXCLUDED_NEXT"},
     "notify": {
         "notify": {
@@ -192,6 +205,7 @@ def test_admission_sets_every_stored_field(config):
         "",
         schedules=(model.Schedule(model.ScheduleKind.CRON),),
         after=(model.After(""),),
+        needs=(model.Need(""),),
         notify=model.Notify(()),
     )
     defaults = leaves(blank) | leaves(JobSpec(""))

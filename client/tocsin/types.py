@@ -16,6 +16,7 @@ from typing import Any
 
 from tocsin import _values
 from tocsin._items import items
+from tocsin._needs import JobTimes, Need
 from tocsin.calendar import OnExcluded, WideChangeProgress
 from tocsin.diagnostics import Stall
 from tocsin.schedule import Schedule
@@ -41,8 +42,10 @@ __all__ = [
     "JobAlert",
     "JobAudit",
     "JobResult",
+    "JobTimes",
     "Member",
     "MisfirePolicy",
+    "Need",
     "NodeRole",
     "OccurrenceOutcome",
     "OccurrenceRange",
@@ -386,6 +389,9 @@ class Job:
             `[a-z0-9][a-z0-9._-]{0,62}`.
         handler: The name of the code that a worker runs.
         schedules: At most 16. A job without schedules runs only on demand.
+        needs: Jobs whose runs for the same period must succeed before a scheduled run starts, at
+            most 16. Give `Need` values or names.
+        needs_timeout: How long a run waits for `needs` before it fails. None means 24 hours.
         after: Upstream jobs, at most 16. Give `After` values, or names to run after each success.
         queue: The queue that routes its runs to workers. Empty means `default`.
         payload: The handler's input, normally at most 256 KiB. See `Job.json`.
@@ -527,6 +533,8 @@ class Job:
     resume_time: datetime | None = None
     held_run_count: int = 0
     catchup_count: int = 0
+    needs: Sequence[Need | str] = ()
+    needs_timeout: timedelta | None = None
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -535,6 +543,10 @@ class Job:
         object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))
         after = tuple(After(each) if isinstance(each, str) else each for each in items(self.after))
         object.__setattr__(self, "after", after)
+        if self.needs != ():
+            given = (self.needs,) if isinstance(self.needs, Need) else items(self.needs)
+            needs = tuple(each if isinstance(each, Need) else Need(each) for each in given)
+            object.__setattr__(self, "needs", needs)
 
     @staticmethod
     def json(**arguments: Any) -> bytes:
@@ -683,6 +695,7 @@ class Run:
         revision: The log index of the last entry that changed it.
         attempt_count: The number of attempts used so far.
         max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
+        awaits_needs: It is pending because it waits for `Job.needs`.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -726,6 +739,7 @@ class Run:
     start_deadline_time: datetime | None = None
     output_dropped: bool = False
     uncounted_drains_left: int = 0
+    awaits_needs: bool = False
 
     @property
     def job(self) -> str:
@@ -840,6 +854,9 @@ class Backfill:
         end_time: When it stopped creating runs. None until then.
         cancelled: It was cancelled before it completed.
         last_time: The latest nominal time that it would run. Set only if it was only counted.
+        downstream: The downstream jobs that it reruns, in order. The counts include their runs.
+        left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
+        failed_count: If it has downstream jobs, how many of its runs failed or were cancelled.
     """
 
     id: int
@@ -854,6 +871,9 @@ class Backfill:
     end_time: datetime | None = None
     cancelled: bool = False
     last_time: datetime | None = None
+    downstream: Sequence[JobTimes] = ()
+    left_out: Sequence[str] = ()
+    failed_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -931,6 +951,7 @@ class Fire:
         exclusion_note: Which calendars exclude it and with what effect, or empty.
         skipped: It is excluded and will not run.
         moved_to_time: The new due time, if a calendar moves it.
+        needs: For a stored job, the upstream times that this time waits for.
     """
 
     time: datetime
@@ -939,6 +960,7 @@ class Fire:
     exclusion_note: str = ""
     skipped: bool = False
     moved_to_time: datetime | None = None
+    needs: Sequence[JobTimes] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,6 +20,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
+from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.timers import TimerLoop
@@ -95,6 +96,7 @@ class RaftGroup:
                 Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
                 JobCleaner(self.replica),
                 Backfills(self.replica),
+                Needs(self.replica),
                 Upgrade(self.replica),
                 ByteLimitKeeper(self.replica),
                 self.zones,

@@ -120,6 +120,9 @@ AdvanceFence, stale token          | `RUN_NOT_FOUND` | `FENCED`              | `
 RetryRuns                          | `RUN_NOT_FOUND` | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_NOT_ENDED`       | `RUN_SUCCEEDED` | PENDING     | PENDING
 MoveRuns                           | =               | =                     | =                     | =                     | =                     | =             | =             | =
 MoveRuns, after a new handler      | =               | =                     | =                     | =                     | PENDING               | =             | =             | =
+ReleaseRuns, without needs         | = | = | = | = | = | = | = | =
+FailUnmet, without needs           | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
+RerunTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 SweepRuns, cancelling              | =               | CANCELLED             | cancelling            | =                     | CANCELLED             | =             | =             | =
 SweepRuns, retrying                | =               | =                     | =                     | =                     | =                     | =             | PENDING       | PENDING
 CancelDeleted                      | `JOB_NOT_FOUND` | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND`       | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND`
@@ -514,6 +517,9 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "RetryRuns": lambda m: c.RetryRuns(m.request(), (FIRST,)),
     "MoveRuns": lambda m: c.MoveRuns(m.request(), (FIRST,)),
     "MoveRuns, after a new handler": move_after_edit,
+    "ReleaseRuns, without needs": lambda m: c.ReleaseRuns((FIRST,), m.state.index, ()),
+    "FailUnmet, without needs": lambda m: c.FailUnmet(FIRST, m.state.index, "why"),
+    "RerunTimes, of a change that is over": lambda m: c.RerunTimes(1, NAME, 0, 1),
     "SweepRuns, cancelling": sweep(retry=False),
     "SweepRuns, retrying": sweep(retry=True),
     "CancelDeleted": lambda m: c.CancelDeleted(NAME, m.state.jobs[NAME].uid, (FIRST,)),

@@ -5,12 +5,13 @@ An action gets the simulation and a job name. Several begin at the same instant,
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from tests.scheduler_sim.workers import HANDLERS, QUEUES
 from tocsin.errors import InvalidArgument, Unavailable
 from tocsin.schedule import Cron
-from tocsin.types import After, Job, OverlapPolicy, Queue, RateLimit, RetryPolicy
+from tocsin.types import After, Job, Need, OverlapPolicy, Queue, RateLimit, RetryPolicy
 from tocsin_node.core.model import RunState
 
 JOBS = ("default/a", "default/b", "default/c")
@@ -20,7 +21,7 @@ SCHEDULES = ((), (Cron("*/2 * * * * *"),), (Cron("*/3 * * * * *"),), (Cron("*/3 
 def definition(sim, name):
     """A random definition, with a payload that no other has."""
     choice = sim.rng.choice
-    return Job(
+    job = Job(
         name=name,
         handler=choice(HANDLERS),
         queue=choice(QUEUES),
@@ -40,6 +41,17 @@ def definition(sim, name):
         retry_policy=RetryPolicy(
             max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
         ),
+    )
+    if name == JOBS[0] or not job.schedules or sim.rng.random() < 0.6:
+        return job
+    upstream = sim.history.state and sim.history.state.job(JOBS[0])
+    if not upstream or not upstream.template.schedules:
+        return job
+    return replace(
+        job,
+        needs=[Need(JOBS[0], only=choice(("all", "last")), on_failure=choice(("wait", "fail")))],
+        needs_timeout=timedelta(seconds=choice((2, 5))),
+        overlap_policy=choice((OverlapPolicy.ALLOW, OverlapPolicy.QUEUE_ALL)),
     )
 
 
@@ -70,7 +82,15 @@ async def retry(sim, job):
     """Also names active runs, which a cancellation may have ended by then."""
     states = RunState.FAILED, RunState.CANCELLED, RunState.PENDING, RunState.RETRY_WAIT
     if names := _some_runs(sim, job, *states):
-        await sim.client.retry_runs(names, current_definition=sim.rng.random() < 0.6)
+        await sim.client.retry_runs(
+            names, current_definition=sim.rng.random() < 0.6, downstream=sim.rng.random() < 0.3
+        )
+
+
+async def rerun(sim, job):
+    """Runs the last seconds again, with the jobs that need them."""
+    since = datetime.fromtimestamp(sim.history.state.time_ms / 1000 - 4, UTC)
+    await sim.client.backfill(job, since, again=True, downstream=True)
 
 
 async def retry_all(sim, job):
@@ -158,6 +178,6 @@ async def drain_worker(sim, job):
 ACTIONS = (
     *(edit, trigger, trigger_many) * 2,
     *(trigger_later, retry, retry_all, move_runs, cancel, cancel_all),
-    *(hold_job, pause_queue_until),
+    *(hold_job, pause_queue_until, rerun),
     *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
 )

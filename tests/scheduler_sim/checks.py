@@ -3,7 +3,16 @@
 from collections import Counter
 from operator import attrgetter
 
-from tocsin_node.core.model import AttemptOutcome, Cause, Overlap, RunState, idempotency_key
+from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
+    AttemptOutcome,
+    Cause,
+    Overlap,
+    RunState,
+    idempotency_key,
+)
+from tocsin_node.planning import windows
+from tocsin_node.planning.needs import Judge
 
 # Seconds between the passes of the leader's self-check. At its real pace it could not raise an
 # alarm within one history. Its three passes must still outlast a stall, or an unconfirmed lease.
@@ -152,6 +161,49 @@ class HeldRunsWait(Check):
         assert may_overlap or len(active) == 1, f"{run.name} overlaps another run"
 
 
+class NeedsAreMet(Check):
+    """A run is released only after every needed time has succeeded, and then without delay."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._succeeded = set()  # job, uid and nominal time
+        self._released = {}
+        self._met = Counter()  # ticks for which a waiting run's needs have been met
+
+    def run_changed(self, run):
+        state, key = self.history.state, (run.name, run.uid)
+        if run.state is RunState.SUCCEEDED and run.cause in SCHEDULED_CAUSES:
+            times = range(run.covers_from_ms, run.covers_to_ms + 1, 1_000)
+            self._succeeded.update((run.job, run.uid, time_ms) for time_ms in times)
+        assert not (run.lease and run.awaits_needs), f"{run.name} started before its release"
+        before, self._released[key] = self._released.get(key, 0), run.stage.released_to_ms
+        job = state.jobs[run.job]
+        # After an edit in the same entry, these are not the needs that released it.
+        if run.stage.released_to_ms <= before or job.version == state.index:
+            return
+        for need in job.template.needs:
+            upstream = state.job(need.job)
+            if upstream is None:
+                assert need.job in state.changed_jobs, f"{run.name} needs a deleted job"
+                continue
+            newest_ms = windows.decided_before(state, upstream, run.stage.released_to_ms)
+            if newest_ms is not None:
+                needed = upstream.name, upstream.uid, newest_ms
+                assert needed in self._succeeded, f"{run.name} was released before {needed}"
+
+    def tick(self):
+        state, cluster = self.history.state, self.sim.cluster
+        is_calm = cluster.leader and self.sim.world.now > cluster.log.stalled_until
+        if state is None or not is_calm or cluster.leader.loop.frozen:
+            self._met.clear()
+            return
+        judge, runs = Judge(state), map(state.runs.get, state.waiting)
+        waiting = (run for run in runs if run.awaits_needs and not state.jobs[run.job].deleted)
+        met = [run.name for run in waiting if judge.first_cause(judge.of_run(run)) is None]
+        self._met = Counter({name: self._met[name] + 1 for name in met})
+        assert max(self._met.values(), default=0) < 8, f"not released: {self._met}"
+
+
 class TimersEnd(Check):
     """Every pause with an end ends, and every finish deadline is raised or met."""
 
@@ -208,7 +260,16 @@ class EveryJobFiresAgain(Check):
             f"{job.name} has not run on schedule"
             for job in self.history.state.jobs.values()
             if job.template.schedules and not job.deleted and job.name not in self._fired
+            if not job.template.needs or self._can_be_met(job)
         ]
+
+    def _can_be_met(self, job):
+        """An upstream job that skips times, or has none, may keep every run waiting."""
+        upstream = self.history.state.job(job.template.needs[0].job)
+        spec = upstream and upstream.template
+        return (
+            spec and spec.schedules and spec.overlap is Overlap.ALLOW and not spec.start_deadline_ms
+        )
 
 
 class NothingIsLeftOver(Check):
@@ -248,6 +309,7 @@ CHECKS = (
     TokensRise,
     LaterRunsWait,
     HeldRunsWait,
+    NeedsAreMet,
     TimersEnd,
     NoAlarm,
     EveryRunEnds,

@@ -20,6 +20,7 @@ from tocsin._convert.common import (
     to_enum,
     wire_duration,
 )
+from tocsin._convert.needs import from_job_times, from_need, to_need
 from tocsin._convert.run import status_reason
 from tocsin._convert.stalls import from_stall
 from tocsin._items import items
@@ -62,6 +63,7 @@ _COMMON = (
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
+    *("needs", "needs_timeout"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -138,6 +140,7 @@ def _policies(policies: tuple[Any, ...]) -> bytes:
     values = dict(zip(_COMMON[2:], policies, strict=True))
     message = job_pb2.Job(
         after=[_to_after(after) for after in values.pop("after")],
+        needs=map(to_need, values.pop("needs")),
         overlap_policy=to_enum(job_pb2.OverlapPolicy, values.pop("overlap_policy")),
         misfire_policy=to_enum(job_pb2.MisfirePolicy, values.pop("misfire_policy")),
         on_excluded=to_on_excluded(values.pop("on_excluded")),
@@ -174,6 +177,8 @@ def from_job(message: job_pb2.Job) -> Job:
             After(after.job, from_enum(job_pb2.AfterCondition, after.condition, AfterCondition))
             for after in message.after
         ),
+        needs=tuple(map(from_need, message.needs)),
+        needs_timeout=optional_duration(message, "needs_timeout"),
         queue=message.queue,
         payload=message.payload,
         content_type=message.content_type,
@@ -378,6 +383,7 @@ def from_preview(message: job_pb2.PreviewFireTimesResponse) -> Preview:
                 exclusion_note=fire.exclusion_note,
                 skipped=fire.skipped,
                 moved_to_time=optional_time(fire, "moved_to_time"),
+                needs=from_job_times(fire.needs),
             )
             for fire in message.fires
         ),
@@ -466,4 +472,7 @@ def from_backfill(message: job_pb2.Backfill) -> Backfill:
         end_time=optional_time(message, "end_time"),
         cancelled=message.cancelled,
         last_time=optional_time(message, "last_time"),
+        downstream=from_job_times(message.downstream),
+        left_out=tuple(message.left_out),
+        failed_count=message.failed_count,
     )

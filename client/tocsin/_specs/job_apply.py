@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
-from tocsin._specs.job_documents import Document, comes_after, layers
+from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
-from tocsin.types import Applied, Job, JobResult
+from tocsin.types import Applied, Job, JobResult, OverlapPolicy
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -19,7 +19,7 @@ CALLS_MAX = 16  # documents that the cluster validates at a time
 CHUNK = 5_000  # jobs in flight, which bounds memory
 
 # Rejections that depend on other jobs, which the files may be about to change.
-_OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND"})
+_OF_OTHERS = frozenset({"DEPENDENCY_CYCLE", "JOB_NOT_FOUND", "UPSTREAM_UNSCHEDULED"})
 _INVALID = (FailedPrecondition, InvalidArgument, NotFound)
 
 Advance = Callable[[int], None]  # called with the number of jobs just finished
@@ -75,16 +75,21 @@ def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
     try:
         return client.apply_job(job, validate_only=True)
     except (FailedPrecondition, NotFound) as error:
-        others = [
-            after
-            for after, name in zip(job.after, comes_after(job), strict=True)
-            if name not in names
-        ]
-        if error.reason not in _OF_OTHERS or len(others) == len(job.after):
+        named = zip(job.after, comes_after(job), strict=False)
+        after = tuple(each for each, name in named if name not in names)
+        needs = tuple(each for each in full_needs(job) if each.job not in names)
+        if error.reason not in _OF_OTHERS or len(after + needs) == len(comes_after(job)):
             raise
-    # Its place among the stored jobs was refused; what these say of its place is judged already.
-    applied = client.apply_job(replace(job, after=tuple(others)), validate_only=True)
-    return replace(applied, job=replace(applied.job, after=job.after), changed=True)
+    # The documents' own jobs may not be stored yet; dependencies among them are checked already.
+    timeout = job.needs_timeout if needs else None
+    rest = replace(job, after=after, needs=needs, needs_timeout=timeout)
+    if job.needs and job.overlap_policy is OverlapPolicy.DEFAULT:
+        rest = replace(rest, overlap_policy=OverlapPolicy.QUEUE_ALL)
+    applied = client.apply_job(rest, validate_only=True)
+    stored = replace(
+        applied.job, after=job.after, needs=full_needs(job), needs_timeout=job.needs_timeout
+    )
+    return replace(applied, job=stored, changed=True)
 
 
 def store_all(client: Client, documents: Sequence[Document], advance: Advance) -> list[JobResult]:

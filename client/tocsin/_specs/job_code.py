@@ -16,9 +16,9 @@ from tocsin._parameters import Parameters
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
 from tocsin._specs.times import parse_duration, shown_duration
-from tocsin._specs.values import AFTER
+from tocsin._specs.values import AFTER, NEED
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After
+from tocsin.types import After, Need
 from tocsin.worker._declared import is_declared
 
 APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
@@ -136,6 +136,8 @@ def _text(value: Any) -> str:
         return str(value.name)
     if isinstance(value, After):
         return AFTER.write(value)
+    if isinstance(value, Need):
+        return NEED.write(value)
     if isinstance(value, timedelta):
         return shown_duration(value)
     if isinstance(value, datetime):

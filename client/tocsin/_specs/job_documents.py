@@ -34,8 +34,8 @@ from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
 from tocsin._specs.job_guesses import GUESSES
 from tocsin._specs.relative_times import RelativeTime
-from tocsin._specs.values import Pairs
-from tocsin.types import Job
+from tocsin._specs.values import Options, Pairs
+from tocsin.types import Job, Need
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 
@@ -216,8 +216,18 @@ def full_name(name: str) -> str:
 
 
 def comes_after(job: Job) -> list[str]:
-    """Full names of the jobs that a job comes after."""
-    return [full_name(after if isinstance(after, str) else after.job) for after in job.after]
+    """Full names of the jobs that a job runs after, then of those that it needs."""
+    after = [full_name(each if isinstance(each, str) else each.job) for each in job.after]
+    return after + [need.job for need in full_needs(job)]
+
+
+def full_needs(job: Job) -> tuple[Need, ...]:
+    """A job's needs with full names, as the cluster stores them."""
+    namespace = full_name(job.name).partition("/")[0]
+    needs = (Need(each) if isinstance(each, str) else each for each in job.needs)
+    return tuple(
+        each if "/" in each.job else replace(each, job=f"{namespace}/{each.job}") for each in needs
+    )
 
 
 def _layered(documents: Sequence[Document]) -> tuple[list[list[Document]], dict[str, Document]]:
@@ -413,6 +423,8 @@ class _Reader:
 
 def _parsed(field: Field, value: Any) -> Any:
     def one(item: Any) -> Any:
+        if isinstance(item, dict) and isinstance(field.kind, Options):
+            item = field.kind.join(item)
         if not isinstance(item, str):
             raise SpecError(f"got {shown(item)}, expected text; put the value in quotes")
         found = field.kind.parse(item)

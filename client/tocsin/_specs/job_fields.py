@@ -15,6 +15,7 @@ from tocsin._specs.values import (
     AFTER,
     DURATION,
     INSTANT,
+    NEED,
     PAYLOAD,
     Choice,
     Flag,
@@ -232,6 +233,22 @@ ATTRIBUTE_FIELDS = (
         attribute="after",
         repeated=True,
         completes="jobs",
+    ),
+    Field(
+        "needs",
+        NEED,
+        "Start a scheduled run only when JOB has succeeded for the same period. Options: "
+        "only=last, offset=DURATION, if_skipped=ignore, on_failure=fail.",
+        attribute="needs",
+        repeated=True,
+        completes="jobs",
+    ),
+    Field(
+        "needs_timeout",
+        DURATION,
+        "Fail a run that has waited this long for --needs.",
+        attribute="needs_timeout",
+        default="24h",
     ),
     Field(
         "content_type",

@@ -12,6 +12,7 @@ from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, FIELDS, SCHEDULE_FIELDS, WORK_FIELDS, Field
 from tocsin._specs.values import Pairs
+from tocsin.client._handlers import with_overlap_for_needs
 from tocsin.schedule import At, Every, Schedule, duration
 from tocsin.types import Job
 from tocsin.workers import http_payload, shell_payload
@@ -63,6 +64,10 @@ class Patch:
             job = replace(job, **{parent: owner}) if parent else owner
         if "notify_on" in self._cleared - self._given.keys():
             job = replace(job, notify=None)
+        if "overlap" not in self._given:
+            job = with_overlap_for_needs(job)
+        if not job.needs and "needs_timeout" not in self._given:
+            job = replace(job, needs_timeout=None)
         if self._among(SCHEDULE_FIELDS):
             job = replace(job, schedules=self._schedules(job.schedules))
         return self._with_work(job) if self._among(WORK_FIELDS) else job

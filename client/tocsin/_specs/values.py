@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from tocsin._input.files import parse_payload
+from tocsin._needs import CHOICES
 from tocsin._specs.errors import SpecError
 from tocsin._specs.relative_times import parse_time
 from tocsin._specs.times import parse_duration, shown_duration, shown_instant
-from tocsin.types import After, AfterCondition
+from tocsin.types import After, AfterCondition, Need
 
 
 @dataclass(frozen=True)
@@ -26,6 +27,17 @@ class Text:
 @dataclass(frozen=True)
 class Pairs(Text):
     """A mapping: a repeated NAME=VALUE option, or a YAML mapping."""
+
+
+@dataclass(frozen=True)
+class Options(Text):
+    """Text of the form `JOB:KEY=VALUE,...`. A job file may write it as a mapping with `job`."""
+
+    def join(self, mapping: Mapping[str, Any]) -> str:
+        rest = {key: value for key, value in mapping.items() if key != "job"}
+        if not all(isinstance(value, str) for value in (mapping.get("job"), *rest.values())):
+            raise SpecError("expected `job: NAME`, and options with one value each")
+        return f"{mapping['job']}:" + ",".join(f"{key}={value}" for key, value in rest.items())
 
 
 @dataclass(frozen=True)
@@ -100,6 +112,37 @@ def _write_after(after: After) -> str:
     return after.job if success else f"{after.job}:{after.condition.lower()}"
 
 
+def _parse_need(text: str) -> Need:
+    job, _, rest = text.partition(":")
+    options: dict[str, Any] = {}
+    for item in filter(None, rest.split(",")):
+        key, _, value = item.strip().partition("=")
+        key = key.replace("-", "_")
+        if key == "offset":
+            length = parse_duration(value.lstrip("+-"))
+            options[key] = -length if value.startswith("-") else length
+        elif key in CHOICES:
+            options[key] = value
+        else:
+            raise SpecError(f"unknown option {key!r}, expected offset, {', '.join(CHOICES)}")
+    if not job or "," in job or " " in job:
+        raise SpecError(f"got {text!r}, expected one job, such as extract or extract:only=last")
+    try:
+        return Need(job, **options)
+    except ValueError as error:
+        raise SpecError(str(error)) from None
+
+
+def _write_need(need: Need) -> str:
+    options = [
+        f"{key}={value}" for key, (_, value) in CHOICES.items() if getattr(need, key) == value
+    ]
+    if need.offset:
+        options.append(f"offset={shown_duration(need.offset)}")
+    return f"{need.job}:{','.join(options)}" if options else need.job
+
+
+NEED = Options("JOB[:OPTION=VALUE,...]", _parse_need, _write_need)
 AFTER = Text("JOB[:CONDITION]", _parse_after, _write_after)
 DURATION = Text("DURATION", parse_duration, shown_duration)
 INSTANT = Text("TIME", parse_time, shown_instant)

@@ -456,6 +456,16 @@ def cancel(
 @run.command(short_help="Retry failed or cancelled runs.")
 @click.argument("names", nargs=-1, metavar="[RUN|JOB...]", shell_complete=_complete.jobs_and_runs)
 @click.option("--current", is_flag=True, help="Use the job's current definition.")
+@click.option(
+    "--ignore-needs",
+    is_flag=True,
+    help="Start without waiting for upstream jobs. Also releases a run that is waiting for them.",
+)
+@click.option(
+    "--downstream",
+    is_flag=True,
+    help="Also retry the runs that failed as upstream-unmet and need these.",
+)
 @_wide_options
 @global_options
 @pass_settings
@@ -478,12 +488,15 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
       tocsin run retry --filter state=FAILED --job billing/report --yes
     """
     if _by_filter(names, wide["filter_"], wide["job"]):
+        if wide["downstream"]:
+            raise click.UsageError("--downstream needs the names of runs, not a --filter")
         refused = _sweep(
             settings,
             lambda client, **options: client.retry_matching(
                 wide["filter_"],
                 parent_of(wide["job"]),
                 current_definition=wide["current"],
+                ignore_needs=wide["ignore_needs"],
                 **options,
             ),
             parent=parent_of(wide["job"]),
@@ -503,7 +516,12 @@ def retry(ctx: click.Context, settings: Settings, /, *, names: Sequence[str], **
         raise click.UsageError("--dry-run needs a --filter; tocsin run get shows one run")
     with settings.client() as client:
         names = tuple(_run_or_newest(client, name) for name in names)
-        results = client.retry_runs(names, current_definition=wide["current"])
+        results = client.retry_runs(
+            names,
+            current_definition=wide["current"],
+            ignore_needs=wide["ignore_needs"],
+            downstream=wide["downstream"],
+        )
     _show_results(ctx, settings, results, done="requeued")
 
 

@@ -7,6 +7,7 @@ nobody is asked. So a program that applies jobs imports the module that declares
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import inspect
 import weakref
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +19,7 @@ from tocsin._parameters import Parameters, misfit
 from tocsin.calendar import OnExcluded
 from tocsin.errors import NotAHandler
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import After, Job, MisfirePolicy, Notify, OverlapPolicy, RetryPolicy
+from tocsin.types import After, Job, MisfirePolicy, Need, Notify, OverlapPolicy, RetryPolicy
 
 DEFAULT_QUEUE = "default"
 
@@ -43,6 +44,8 @@ class JobFields(TypedDict, total=False):
 
     schedules: Sequence[Schedule]
     after: Sequence[After | str]
+    needs: Sequence[Need | str]
+    needs_timeout: timedelta | None
     queue: str
     payload: bytes
     content_type: str
@@ -187,3 +190,10 @@ def _json(args: Mapping[str, Any]) -> bytes:
 def _plain(function: Any) -> Any:
     """What can be remembered: each look at a method makes a new object of it."""
     return getattr(function, "__func__", function)
+
+
+def with_overlap_for_needs(job: Job) -> Job:
+    """For an edit that names no overlap policy: adding `needs` replaces the usual default."""
+    if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE:
+        return dataclasses.replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
+    return job

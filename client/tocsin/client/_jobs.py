@@ -16,7 +16,7 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import PAGE_SIZE
-from tocsin.client._handlers import JobFields, job_of
+from tocsin.client._handlers import JobFields, job_of, with_overlap_for_needs
 from tocsin.client._later import pause_end, trigger_later
 from tocsin.client._runs import RunCalls
 from tocsin.client._trigger_stream import Triggers
@@ -42,15 +42,14 @@ UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # of one ApplyJobs call,
 BATCH_BYTES = 1024 * 1024  # and about so many bytes,
 BATCHES_MAX = 4  # and so many calls at a time
-_NEWER_FIELDS = (
-    "finish_within, pause_after_failures, notify_after_failures, notify_summary "
-    "or a job that is created paused"
-)
+_NEWER_FIELDS = "a setting of this job that release 0.3.0 added"
 
 
 def _is_newer(job: Job) -> bool:
     """Whether a leader before 0.3.0 would silently drop a safeguard of this job."""
     if job.notify is not None and (job.notify.after_failures or job.notify.summary):
+        return True
+    if job.needs or job.keep_runs or job.uncounted_drains:
         return True
     return bool(job.start_paused or job.finish_within or job.pause_after_failures)
 
@@ -180,6 +179,7 @@ class JobCalls(RunCalls):
         changes = {key: getattr(given, key) for key in keys if key != "etag"}
         for key, dependent in (
             ("exclusions", "on_excluded"),
+            ("needs", "needs_timeout"),
             ("concurrency_key", "max_concurrent_per_key"),
         ):
             if key in changes and not changes[key]:
@@ -189,6 +189,8 @@ class JobCalls(RunCalls):
             if cron is not None:
                 changes["schedules"] = _with_expression(old, cron)
             wanted = dataclasses.replace(old, etag=given.etag or old.etag, **changes)
+            if "overlap_policy" not in changes:
+                wanted = with_overlap_for_needs(wanted)
             try:
                 applied = await self.apply_job(wanted, validate_only=validate_only)
                 break
@@ -663,6 +665,7 @@ class JobCalls(RunCalls):
         *,
         max_concurrent_runs: int = 0,
         again: bool = False,
+        downstream: bool = False,
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> Backfill:
@@ -678,6 +681,8 @@ class JobCalls(RunCalls):
                 0 means 10.
             again: Run every nominal time whatever its outcome, including times before the job's
                 creation. These runs are named `<time>~<request_id>`.
+            downstream: Also rerun the times of other jobs that need these, directly or not. Each
+                waits for this backfill's upstream runs. At most 100 jobs and 20,000 runs.
             validate_only: Count the occurrences without changing anything.
 
         Raises:
@@ -694,11 +699,14 @@ class JobCalls(RunCalls):
             from_time=_convert.timestamp(from_time),
             max_concurrent_runs=max_concurrent_runs,
             again=again,
+            downstream=downstream,
             validate_only=validate_only,
             request_id=request_id_or_new(request_id),
         )
         if to_time is not None:
             request.to_time.CopyFrom(_convert.timestamp(to_time))
+        if downstream:
+            await self._require_schema(6, "a backfill of downstream jobs")
         response = await self._pool.call(lambda s: s.jobs.BackfillJob, request, within=self.timeout)
         return _convert.from_backfill(response.backfill)
 

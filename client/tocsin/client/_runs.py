@@ -242,6 +242,8 @@ class RunCalls(ServiceCalls):
         names: Sequence[str],
         *,
         current_definition: bool = False,
+        ignore_needs: bool = False,
+        downstream: bool = False,
         request_id: str | None = None,
     ) -> list[ItemResult]:
         """Makes the named failed or cancelled runs pending again, 1 to 1,000 of them.
@@ -251,10 +253,13 @@ class RunCalls(ServiceCalls):
         Args:
             current_definition: Use the job's current definition instead of the one that the run was
                 created with.
+            ignore_needs: Start without waiting for `Job.needs`. This also releases a run that is
+                waiting for them.
+            downstream: Also retry the runs that failed as `upstream-unmet` and need these.
 
         Returns:
-            One result per name, in order. A run that cannot be retried raises no exception, so
-            check each result's `ok`.
+            One result per name, in order, then one per downstream run. A run that cannot be retried
+            raises no exception, so check each result's `ok`.
 
         Example:
             >>> run = client.trigger("report").wait(timeout=60)
@@ -264,10 +269,14 @@ class RunCalls(ServiceCalls):
         request = run_pb2.RetryRunsRequest(
             names=items(names),
             current_definition=current_definition,
+            ignore_needs=ignore_needs,
+            downstream=downstream,
             request_id=request_id or new_request_id(),
         )
+        if ignore_needs or downstream:
+            await self._require_schema(6, "a retry with ignore_needs or downstream")
         response = await self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout)
-        return _convert.from_item_results(response.results)
+        return _convert.from_item_results([*response.results, *response.downstream])
 
     async def cancel_matching(
         self,
@@ -313,6 +322,7 @@ class RunCalls(ServiceCalls):
         parent: str = "",
         *,
         current_definition: bool = False,
+        ignore_needs: bool = False,
         validate_only: bool = False,
         progress: Progress | None = None,
         request_id: str | None = None,
@@ -329,10 +339,13 @@ class RunCalls(ServiceCalls):
         request = run_pb2.RetryRunsRequest(
             filter=filter,
             current_definition=current_definition,
+            ignore_needs=ignore_needs,
             parent=parent,
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
         )
+        if ignore_needs:
+            await self._require_schema(6, "a retry with ignore_needs")
         return await _to_the_end(
             lambda: self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout),
             progress,

@@ -346,6 +346,8 @@ class Job(_message.Message):
     PAYLOAD_HIDDEN_FIELD_NUMBER: _builtins.int
     KEEP_RUNS_FIELD_NUMBER: _builtins.int
     UNCOUNTED_DRAINS_FIELD_NUMBER: _builtins.int
+    NEEDS_FIELD_NUMBER: _builtins.int
+    NEEDS_TIMEOUT_FIELD_NUMBER: _builtins.int
     FINISH_WITHIN_FIELD_NUMBER: _builtins.int
     PAUSE_AFTER_FAILURES_FIELD_NUMBER: _builtins.int
     START_PAUSED_FIELD_NUMBER: _builtins.int
@@ -570,6 +572,18 @@ class Job(_message.Message):
         """Output only. When `last_run` finished."""
 
     @_builtins.property
+    def needs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Need]:
+        """Jobs whose runs for the same period must succeed before a scheduled run starts. At most 16. The
+        job must have a schedule. Its overlap policy must be QUEUE_ALL, the default, or ALLOW.
+        """
+
+    @_builtins.property
+    def needs_timeout(self) -> _duration_pb2.Duration:
+        """How long a run waits for `needs` before it fails as `upstream-unmet`, 1 s to 31 days. Default:
+        24 h.
+        """
+
+    @_builtins.property
     def finish_within(self) -> _duration_pb2.Duration:
         """Raises one OVERDUE event for a run that has not finished this long after its nominal time, or
         its due time if it has none. That includes a run that is still queued, and an occurrence that
@@ -636,6 +650,8 @@ class Job(_message.Message):
         payload_hidden: _builtins.bool = ...,
         keep_runs: _builtins.int = ...,
         uncounted_drains: _builtins.int = ...,
+        needs: _abc.Iterable[Global___Need] | None = ...,
+        needs_timeout: _duration_pb2.Duration | None = ...,
         finish_within: _duration_pb2.Duration | None = ...,
         pause_after_failures: _builtins.int = ...,
         start_paused: _builtins.bool = ...,
@@ -644,9 +660,9 @@ class Job(_message.Message):
         held_run_count: _builtins.int = ...,
         catchup_count: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "finish_within", b"finish_within", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "finish_within", b"finish_within", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -953,6 +969,91 @@ class After(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___After: _TypeAlias = After  # noqa: Y015
+
+@_typing.final
+class Need(_message.Message):
+    """A job that a scheduled run waits for. The run's window is the period from its job's previous
+    nominal time, exclusive, to its own. It needs every upstream nominal time in the window to have
+    succeeded or, if there is none, the newest earlier one.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    ONLY_LAST_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    IGNORE_SKIPPED_FIELD_NUMBER: _builtins.int
+    FAIL_FAST_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The upstream job, as `{namespace}/{job}`, or `{job}` in the same namespace. It must exist and
+    have a schedule when the need is added, and must not create a cycle.
+    """
+    only_last: _builtins.bool
+    """Need only the newest upstream time."""
+    ignore_skipped: _builtins.bool
+    """Do not wait for upstream times that were skipped or missed."""
+    fail_fast: _builtins.bool
+    """Fail the run as soon as a needed run fails or is cancelled. Default: wait for its retry."""
+    @_builtins.property
+    def offset(self) -> _duration_pb2.Duration:
+        """Moves the window later, or earlier if negative, by up to 31 days. Whole days are calendar days
+        in the zone of the job's first schedule. Default: 0.
+        """
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        only_last: _builtins.bool = ...,
+        offset: _duration_pb2.Duration | None = ...,
+        ignore_skipped: _builtins.bool = ...,
+        fail_fast: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fail_fast", b"fail_fast", "ignore_skipped", b"ignore_skipped", "job", b"job", "offset", b"offset", "only_last", b"only_last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Need: _TypeAlias = Need  # noqa: Y015
+
+@_typing.final
+class JobTimes(_message.Message):
+    """Some nominal times of a job. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    count: _builtins.int
+    """How many there are. A preview counts up to 1,000."""
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The earliest, inclusive."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The latest, inclusive."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "from_time", b"from_time", "job", b"job", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JobTimes: _TypeAlias = JobTimes  # noqa: Y015
 
 @_typing.final
 class Schedule(_message.Message):
@@ -1676,6 +1777,7 @@ class PreviewFireTimesResponse(_message.Message):
         EXCLUSION_NOTE_FIELD_NUMBER: _builtins.int
         SKIPPED_FIELD_NUMBER: _builtins.int
         MOVED_TO_TIME_FIELD_NUMBER: _builtins.int
+        NEEDS_FIELD_NUMBER: _builtins.int
         local_time: _builtins.str
         """The time in the schedule's zone, such as `2027-03-14 03:00 EDT`."""
         dst_note: _builtins.str
@@ -1692,6 +1794,10 @@ class PreviewFireTimesResponse(_message.Message):
         def moved_to_time(self) -> _timestamp_pb2.Timestamp:
             """The new due time, if a calendar moves this occurrence."""
 
+        @_builtins.property
+        def needs(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobTimes]:
+            """For a stored job with `needs`, the upstream times that this time waits for."""
+
         def __init__(
             self,
             *,
@@ -1701,10 +1807,11 @@ class PreviewFireTimesResponse(_message.Message):
             exclusion_note: _builtins.str = ...,
             skipped: _builtins.bool = ...,
             moved_to_time: _timestamp_pb2.Timestamp | None = ...,
+            needs: _abc.Iterable[Global___JobTimes] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["moved_to_time", b"moved_to_time", "time", b"time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["dst_note", b"dst_note", "exclusion_note", b"exclusion_note", "local_time", b"local_time", "moved_to_time", b"moved_to_time", "skipped", b"skipped", "time", b"time"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["dst_note", b"dst_note", "exclusion_note", b"exclusion_note", "local_time", b"local_time", "moved_to_time", b"moved_to_time", "needs", b"needs", "skipped", b"skipped", "time", b"time"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2553,6 +2660,7 @@ class BackfillJobRequest(_message.Message):
     AGAIN_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DOWNSTREAM_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     max_concurrent_runs: _builtins.int
@@ -2570,6 +2678,10 @@ class BackfillJobRequest(_message.Message):
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
+    """
+    downstream: _builtins.bool
+    """Also rerun the times of other jobs that need these, directly or not, where the caller is an
+    operator. Each waits for this backfill's upstream runs. At most 100 jobs and 20,000 runs.
     """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
@@ -2591,10 +2703,11 @@ class BackfillJobRequest(_message.Message):
         again: _builtins.bool = ...,
         validate_only: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        downstream: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["again", b"again", "from_time", b"from_time", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "request_id", b"request_id", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["again", b"again", "downstream", b"downstream", "from_time", b"from_time", "max_concurrent_runs", b"max_concurrent_runs", "name", b"name", "request_id", b"request_id", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2640,6 +2753,9 @@ class Backfill(_message.Message):
     END_TIME_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     LAST_TIME_FIELD_NUMBER: _builtins.int
+    DOWNSTREAM_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    FAILED_COUNT_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """The log index of the entry that started it, or 0 if it was only counted."""
     job: _builtins.str
@@ -2654,6 +2770,8 @@ class Backfill(_message.Message):
     """The number of unfinished runs from any backfill of this job."""
     cancelled: _builtins.bool
     """It was cancelled before it completed."""
+    failed_count: _builtins.int
+    """If it has downstream jobs, how many of all its runs have failed or were cancelled."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive."""
@@ -2674,6 +2792,14 @@ class Backfill(_message.Message):
     def last_time(self) -> _timestamp_pb2.Timestamp:
         """The latest nominal time that it would run. Set only if it was only counted, and found any."""
 
+    @_builtins.property
+    def downstream(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobTimes]:
+        """The downstream jobs that it reruns, in order. The counts above include their runs."""
+
+    @_builtins.property
+    def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Downstream jobs that the caller may view but not run. Set only if it was only counted."""
+
     def __init__(
         self,
         *,
@@ -2689,10 +2815,13 @@ class Backfill(_message.Message):
         end_time: _timestamp_pb2.Timestamp | None = ...,
         cancelled: _builtins.bool = ...,
         last_time: _timestamp_pb2.Timestamp | None = ...,
+        downstream: _abc.Iterable[Global___JobTimes] | None = ...,
+        left_out: _abc.Iterable[_builtins.str] | None = ...,
+        failed_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "end_time", b"end_time", "from_time", b"from_time", "last_time", b"last_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "end_time", b"end_time", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "max_concurrent_runs", b"max_concurrent_runs", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin_time", b"begin_time", "cancelled", b"cancelled", "done_count", b"done_count", "downstream", b"downstream", "end_time", b"end_time", "failed_count", b"failed_count", "from_time", b"from_time", "id", b"id", "job", b"job", "last_time", b"last_time", "left_out", b"left_out", "max_concurrent_runs", b"max_concurrent_runs", "to_time", b"to_time", "total_count", b"total_count", "unfinished_count", b"unfinished_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,6 +29,7 @@ from tocsin_node.admission.fields import (
     payload,
     time_ms,
 )
+from tocsin_node.admission.needs import with_needs
 from tocsin_node.config import Config
 from tocsin_node.core.job_traits import has_relative_names
 from tocsin_node.core.model import (
@@ -122,7 +123,7 @@ def job_spec(
             content_type,
             f"at most {CONTENT_TYPE_CHARS_MAX} characters, such as application/json",
         )
-    return JobSpec(
+    spec = JobSpec(
         handler=handler,
         payload=payload(
             job.payload, f"{field}.payload", faults, bytes_max=config.limits.payload_bytes
@@ -193,6 +194,7 @@ def job_spec(
         notify=_notify(job, field, faults),
         description=_description(job.description, f"{field}.description", faults),
     )
+    return with_needs(spec, job, field, faults)
 
 
 class SpecReader:

@@ -29,6 +29,7 @@ from tocsin_node.core.model import (
     ScopeKind,
     ZoneRules,
 )
+from tocsin_node.core.rerun import RerunJob
 
 SCHEMA = 6  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
@@ -263,6 +264,35 @@ class RetryRuns(Command, frozen=True, tag=15):
     request: RequestKey
     names: tuple[str, ...]
     current_definition: Annotated[bool, Since(5)] = False
+    ignore_needs: Annotated[bool, Since(6)] = False  # also releases runs that wait for them
+
+
+class NeededTimes(Record, frozen=True):
+    """The nominal times of an upstream job in (after_ms, until_ms]."""
+
+    job: str
+    after_ms: int
+    until_ms: int
+
+
+class ReleaseRuns(Command, frozen=True, tag=100):
+    """Lets runs start whose needs were met at a log index, by these upstream times."""
+
+    schema: ClassVar[int] = 6
+
+    runs: tuple[str, ...]
+    seen_index: int
+    times: tuple[NeededTimes, ...]
+
+
+class FailUnmet(Command, frozen=True, tag=101):
+    """Fails a run whose needs were not met at a log index, and that may wait no longer."""
+
+    schema: ClassVar[int] = 6
+
+    run: str
+    seen_index: int
+    cause: str
 
 
 class MoveRuns(Command, frozen=True, tag=19):
@@ -319,6 +349,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     reason: str
     last: bool
     current_definition: Annotated[bool, Since(5)] = False
+    ignore_needs: Annotated[bool, Since(6)] = False
 
 
 class CancelDeleted(Command, frozen=True, tag=26):
@@ -550,6 +581,18 @@ class BeginBackfill(Command, frozen=True, tag=49):
     at_once: int  # runs of it that are not over
     total: int
     again: str = ""
+    rerun: Annotated[tuple[RerunJob, ...], Since(6)] = ()  # this job and its downstream jobs
+
+
+class RerunTimes(Command, frozen=True, tag=102):
+    """Creates the next runs of a downstream job in a backfill."""
+
+    schema: ClassVar[int] = 6
+
+    change: int
+    job: str
+    created: int  # before this command
+    count: int
 
 
 class BackfillRuns(Command, frozen=True, tag=50):
@@ -651,6 +694,9 @@ AnyCommand = (
     | AdvanceFence
     | RetryRuns
     | MoveRuns
+    | ReleaseRuns
+    | FailUnmet
+    | RerunTimes
     | SweepRuns
     | CancelDeleted
     | SettleJob

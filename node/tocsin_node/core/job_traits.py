@@ -62,6 +62,8 @@ TRAITS = {
     "finish_within_ms": Trait.NONE,
     "pause_after_failures": Trait.NONE,
     "start_paused": Trait.LINK,
+    "needs": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE | Trait.GATE,
+    "needs_timeout_ms": Trait.NONE,
 }
 
 

@@ -9,6 +9,7 @@ Rejected and changes nothing. Every transition of a run goes through here:
        '------Release--------|----any end but success, after CancelRuns ------> CANCELLED
     RETRY_WAIT --Grant--> LEASED          PENDING, RETRY_WAIT --CancelRuns--> CANCELLED
     PENDING, never granted --Lapse--> CANCELLED          FAILED, CANCELLED --RetryRuns--> PENDING
+    PENDING, waiting for its needs --FailUnmet--> FAILED
 
 Refuses to ask for anything: what depends on the host arrives in the command.
 """
@@ -44,6 +45,7 @@ from tocsin_node.core.command import (
     EndBackfill,
     EndWide,
     Expire,
+    FailUnmet,
     Fire,
     Grant,
     Lapse,
@@ -56,9 +58,11 @@ from tocsin_node.core.command import (
     RaiseOverdue,
     RecordAction,
     Release,
+    ReleaseRuns,
     ReplanJob,
     ReplanZones,
     ReportAlarms,
+    RerunTimes,
     ResumeJob,
     RetryRuns,
     RevokeToken,
@@ -87,9 +91,11 @@ from tocsin_node.core.rules import (
     jobs,
     limits,
     moves,
+    needs,
     notifications,
     occurrences,
     overdue,
+    reruns,
     runs,
     zones,
 )
@@ -212,6 +218,9 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AdvanceFence: fences.advance,
     RetryRuns: runs.retry_runs,
     MoveRuns: moves.move_runs,
+    ReleaseRuns: needs.release_runs,
+    FailUnmet: runs.fail_unmet,
+    RerunTimes: reruns.rerun_times,
     SweepRuns: runs.sweep_runs,
     CancelDeleted: jobs.cancel_deleted,
     SettleJob: occurrences.settle_job,

@@ -71,6 +71,10 @@ class Cause(enum.StrEnum):
     EVENT = "EVENT"  # a job that its job watches did what is to be notified
 
 
+# Runs with these causes stand for nominal times of their own job.
+SCHEDULED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.BACKFILL})
+
+
 class AttemptOutcome(enum.StrEnum):
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"
@@ -101,6 +105,16 @@ class After(Record, frozen=True):
 
     job: str
     condition: Condition = Condition.SUCCESS
+
+
+class Need(Record, frozen=True):
+    """Makes each scheduled run of a job wait for the matching times of another one."""
+
+    job: str
+    only_last: bool = False  # of the times in the window
+    offset_ms: int = 0  # moves the window
+    ignore_skipped: bool = False
+    fail_fast: bool = False  # an upstream failure ends the run
 
 
 class EventKind(enum.StrEnum):
@@ -328,6 +342,8 @@ class JobSpec(Record, frozen=True):
     finish_within_ms: Annotated[int, Since(6)] = 0  # after the nominal time; 0: no deadline
     pause_after_failures: Annotated[int, Since(6)] = 0  # failed runs in a row; 0: never
     start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
+    needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
+    needs_timeout_ms: Annotated[int, Since(6)] = 0
 
 
 class AlertState(Record, frozen=True):
@@ -465,6 +481,7 @@ class Origin(Record, frozen=True):
     trace: Annotated[tuple[str, str] | None, Since(5)] = None  # traceparent and tracestate
     # The period of the upstream run. It is no occurrence of this job, which has no nominal time.
     inherited: Annotated[Period | None, Since(6)] = None
+    rerun: Annotated[int, Since(6)] = 0  # id of the backfill with downstream jobs that made it
 
     @property
     def period(self) -> Period | None:
@@ -500,6 +517,7 @@ class RunProgress(Record, frozen=True):
     refused: tuple[RefusedReport, ...] = ()  # the last few
     hand_retry_count: int = 0  # times it was made to wait again after its end
     drain_count: Annotated[int, Since(6)] = 0  # uncounted drains; each allows one more attempt
+    released_to_ms: Annotated[int, Since(6)] = 0  # its needs are met for its times up to here
 
 
 class Run(Record, frozen=True):
@@ -557,6 +575,15 @@ class Run(Record, frozen=True):
     @property
     def event(self) -> Event | None:
         return self.origin.event
+
+    @property
+    def awaits_needs(self) -> bool:
+        """Whether it covers a time for which it has not been released."""
+        return (
+            bool(self.template.needs)
+            and self.origin.cause in SCHEDULED_CAUSES
+            and self.stage.released_to_ms < (self.origin.covers_to_ms or 0)
+        )
 
     @property
     def revision(self) -> int:

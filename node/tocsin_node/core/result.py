@@ -19,6 +19,7 @@ class Reason(enum.StrEnum):
     REQUEST_EXPIRED = "REQUEST_EXPIRED"  # it may have been done, and be forgotten
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
+    UPSTREAM_UNSCHEDULED = "UPSTREAM_UNSCHEDULED"  # a needed job has no schedule
     DEPENDENCY_CYCLE = "DEPENDENCY_CYCLE"  # a job would run after itself
     SCHEMA_TOO_OLD = "SCHEMA_TOO_OLD"  # a member does not understand such a command
     SCHEMA_UNCONFIRMED = "SCHEMA_UNCONFIRMED"  # not every member has said that it understands it

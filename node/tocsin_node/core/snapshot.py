@@ -45,6 +45,7 @@ from tocsin_node.core.model import (
     TimeBase,
     namespace_of,
 )
+from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
@@ -655,6 +656,10 @@ def _load_alarm(state: State, alarm: Alarm) -> None:
     state.alarms[alarm.kind] = alarm
 
 
+def _load_rerun(state: State, rerun: Rerun) -> None:
+    state.reruns[rerun.id] = rerun
+
+
 def _load_dropped(state: State, dropped: Dropped) -> None:
     state.dropped_events[dropped.job] = dropped
 
@@ -799,6 +804,7 @@ _TABLES = (
         _load_admin_evicted,
     ),
     _Table("streaks", tuple[str, int], lambda state: state.streaks.items(), _load_streak),
+    _Table("reruns", Rerun, lambda state: state.reruns.values(), _load_rerun),
     _Table("pauses", Pause, lambda state: state.pauses.values(), State.put_pause),
     _Table("deadlines", FinishDeadline, lambda state: state.deadlines.values(), State.put_deadline),
     _Table(

@@ -26,6 +26,7 @@ from tocsin_node.config import Config, parse
 from tocsin_node.core.command import Expire
 from tocsin_node.core.model import SECOND_MS
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules import needs
 from tocsin_node.core.store.state import State
 from tocsin_node.embedded.engine import EmbeddedEngine, Log
 from tocsin_node.embedded.loop import SteppedLoop
@@ -375,6 +376,8 @@ class EmbeddedCluster:
         for name in state.waiting:
             run = state.runs[name]
             instants.append(run.ready_time_ms)
+            if run.awaits_needs:
+                instants.append(needs.timeout_ms(state, run))
             deadline_ms = rules.deadline_ms(state, run)
             instants.append(None if deadline_ms is None else deadline_ms + 1)
         later = (each for each in instants if each is not None and each > now_ms)
@@ -391,8 +394,9 @@ class EmbeddedCluster:
         state, now_ms = server.group.replica.state, self.wall_ms()
         timer_ms = state.timers.next_ms()
         is_due = bool(state.due.jobs(now_ms, 1)) or (timer_ms is not None and timer_ms <= now_ms)
-        waits = bool(self._attempts) and any(
-            state.runs[name].ready_time_ms <= now_ms for name in state.waiting
+        runs = map(state.runs.__getitem__, state.waiting)
+        waits = any(
+            run.ready_time_ms <= now_ms and (self._attempts or run.awaits_needs) for run in runs
         )
         pending = any(attempts.pending() for attempts in self._attempts)
         return (is_due or waits or pending) and not self._is_settled(state.index)

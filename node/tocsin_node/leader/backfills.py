@@ -9,12 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from tocsin_node.core import shares
-from tocsin_node.core.command import Command, EndBackfill, RequestKey
-from tocsin_node.core.model import BulkOperation, WideKind, namespace_of
+from tocsin_node.core.command import Command, EndBackfill, RequestKey, RerunTimes
+from tocsin_node.core.model import BulkOperation, WideKind
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import backfill as rules
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.planning.backfill import piece
@@ -71,9 +70,14 @@ class Backfills(LeaderLoop):
         job = state.job(order.job)
         if job is None or job.uid > change.id:
             return EndBackfill(_OWN, change.id, cancelled=True)
-        room = order.at_once - len(rules.unfinished(state, order.job))
-        room = min(room, capacity.room(state, shares.PENDING_RUNS, namespace_of(order.job)))
+        remaining = reruns.remaining(state, change.id)
+        for part in remaining:
+            wanted = order.at_once - sum(1 for _ in reruns.unfinished(state, change.id, part.job))
+            if (room := reruns.room(state, part.job, part.time_at(part.created), wanted)) > 0:
+                return RerunTimes(change.id, part.job, part.created, room)
+        wanted = order.at_once - len(rules.unfinished(state, order.job))
+        room = reruns.room(state, order.job, rules.after_ms(change) + 1, wanted)
         if room <= 0:
             return None
         step = piece(state, change, room)
-        return EndBackfill(_OWN, change.id, cancelled=False) if step is None else step
+        return step or (None if remaining else EndBackfill(_OWN, change.id, cancelled=False))

@@ -48,6 +48,11 @@ class Lateness:
         for stage, names in changes.leased:
             if stage.last_token != index or stage.attempts or stage.hand_retry_count:
                 continue
+            if stage.released_to_ms:  # the wait for other jobs is not lateness
+                for run in filter(None, map(runs.get, names)):
+                    if run.cause is not _BACKFILL:
+                        self.add(run.job.partition("/")[0], now_ms, now_ms - stage.ready_time_ms, 1)
+                continue
             origin, prefix, count = None, "", 0
             for run in filter(None, map(runs.get, names)):
                 if run.origin is origin and run.name.startswith(prefix):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin._display import excerpt
@@ -163,6 +165,16 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         _schedule(proto.schedules.add(), one)
     for after in spec.after:
         proto.after.add(job=after.job, condition=CONDITION[after.condition])
+    for need in spec.needs:
+        proto.needs.add(
+            job=need.job,
+            only_last=need.only_last,
+            offset=timedelta(milliseconds=need.offset_ms) if need.offset_ms else None,
+            ignore_skipped=need.ignore_skipped,
+            fail_fast=need.fail_fast,
+        )
+    if spec.needs:
+        proto.needs_timeout.FromMilliseconds(spec.needs_timeout_ms)
     proto.retry_policy.max_attempts = spec.retry.max_attempts
     proto.retry_policy.initial_backoff.FromMilliseconds(spec.retry.initial_backoff_ms)
     proto.retry_policy.backoff_multiplier = spec.retry.multiplier_permille / PERMILLE
@@ -234,6 +246,7 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         upstream=stored.upstream,
         checkpoint_size=len(stored.checkpoint),
         hand_retry_count=stored.hand_retry_count,
+        awaits_needs=stored.awaits_needs and stored.state is RunState.PENDING,
     )
     put_time(proto.start_deadline_time, rules.deadline_ms(state, stored))
     put_period(proto, stored.origin.period)

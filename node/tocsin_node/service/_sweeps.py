@@ -47,6 +47,7 @@ class Wide:
     filter: RunFilter
     reason: str = ""
     current_definition: bool = False
+    ignore_needs: bool = False
 
 
 class Sweeps:
@@ -117,6 +118,7 @@ class Sweeps:
                 wide.reason,
                 last=is_last,
                 current_definition=wide.current_definition,
+                ignore_needs=wide.ignore_needs,
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -29,6 +31,7 @@ from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.service import _convert, status
 from tocsin_node.service._export import export_page
@@ -58,6 +61,8 @@ JOBS_TOLD_MAX = 100  # of those that a filter matches runs of
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
 
 _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
+
+log = logging.getLogger(__name__)
 
 
 class RunService:
@@ -182,28 +187,58 @@ class RunService:
     ) -> run_pb2.RetryRunsResponse:
         current = request.current_definition
         method = "RetryRuns/current" if current else "RetryRuns"
+        method += "/ignore-needs" * request.ignore_needs + "/downstream" * request.downstream
         faults = Violations()
         names = _names(request, faults)
+        if request.filter and request.downstream:
+            faults.add("downstream", "cannot be used with a filter; name the runs")
         if not request.filter:
             self._check_id(request, faults)
             faults.refuse_if_any()
             if request.validate_only:
                 return run_pb2.RetryRunsResponse(
-                    **await self._would_change(names, retry=True, context=context)
+                    **await self._would_change(
+                        names, retry=True, context=context, ignore_needs=request.ignore_needs
+                    )
                 )
-            return run_pb2.RetryRunsResponse(
+            response = run_pb2.RetryRunsResponse(
                 **await self._change(
                     request.request_id,
                     names,
-                    lambda key, part: commands.RetryRuns(key, part, current),
+                    lambda key, part: commands.RetryRuns(key, part, current, request.ignore_needs),
                     digest(method, names),
                     context,
                 )
             )
+            retried = [each.name for each in response.results if not each.status.code]
+            if request.ignore_needs and retried:
+                log.info("needs were overridden for %d runs, first %s", len(retried), retried[0])
+            if request.downstream:
+                response.downstream.extend(await self._retry_downstream(request, retried, context))
+            return response
         wide = _wide(request, context.caller, faults, retry=True)
-        wide = dataclasses.replace(wide, current_definition=current)
+        wide = dataclasses.replace(
+            wide, current_definition=current, ignore_needs=request.ignore_needs
+        )
         body = digest(method, request.parent, request.filter)
         return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, body, faults, context))
+
+    async def _retry_downstream(
+        self, request: run_pb2.RetryRunsRequest, retried: list[str], context: CallContext
+    ) -> list[run_pb2.ItemResult]:
+        """Retries the runs that failed for want of these. A repeat finds those that are left."""
+        state, pace = self._replica.state, self._slices.begin()
+        causes = filter(None, map(state.runs.get, retried))
+        found: list[str] = []
+        for name in unmet_because_of(state, causes, context.caller.operates):
+            found += filter(None, [name])
+            await pace.look()
+        # The last run first: if the leader is lost, a repeat still reaches the others.
+        names = tuple(reversed(found))
+        body = digest("RetryRuns", names)
+        request_id = f"{request.request_id}.{body.hex()[:8]}"
+        changed = await self._change(request_id, names, commands.RetryRuns, body, context)
+        return list(reversed(changed["results"]))
 
     def _check_id(self, request: _ChangeRequest, faults: Violations) -> None:
         if request.request_id or not request.validate_only:
@@ -245,12 +280,18 @@ class RunService:
         return _counted(results)
 
     async def _would_change(
-        self, names: tuple[str, ...], *, retry: bool, context: CallContext
+        self,
+        names: tuple[str, ...],
+        *,
+        retry: bool,
+        context: CallContext,
+        ignore_needs: bool = False,
     ) -> dict[str, Any]:
         """What a change of these names would answer now; nothing is written."""
         await self._fresh(False, context)
         state = self._replica.state
-        refusal = core_runs.cannot_retry if retry else core_runs.cannot_cancel
+        cannot_retry = partial(core_runs.cannot_retry, ignore_needs=ignore_needs)
+        refusal = cannot_retry if retry else core_runs.cannot_cancel
         return _counted([_item(name, refusal(state, name)) for name in names])
 
     async def _sweep(

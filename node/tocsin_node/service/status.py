@@ -133,6 +133,7 @@ ANSWERS: Mapping[str, Answer] = {
     "JOB_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Job")),
     "ETAG_MISMATCH": Answer(code_pb2.ABORTED, _nothing),
     "STALE_PLAN": Answer(code_pb2.ABORTED, _retry_after(ELECTION_RETRY_MS)),
+    "UPSTREAM_UNSCHEDULED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "DEPENDENCY_CYCLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "REQUEST_EXPIRED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SCHEMA_TOO_OLD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

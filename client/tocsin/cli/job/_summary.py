@@ -52,6 +52,8 @@ def shown_starts(job: Job) -> str:
     starts = [shown_schedule(schedule) for schedule in job.schedules]
     if job.after:
         starts.append(f"after {', '.join(a if isinstance(a, str) else a.job for a in job.after)}")
+    if job.needs:
+        starts.append(f"needs {', '.join(n if isinstance(n, str) else n.job for n in job.needs)}")
     if job.notify is not None:
         starts.append("on events")
     return "; ".join(starts) or "manual"

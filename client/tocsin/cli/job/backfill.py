@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import click
 
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
@@ -34,6 +34,11 @@ ASK_ABOVE = 100  # occurrences
     is_flag=True,
     help="Include occurrences that already ran or that predate the job.",
 )
+@click.option(
+    "--downstream",
+    is_flag=True,
+    help="Also rerun the occurrences of other jobs that need these, in order.",
+)
 @click.option("--dry-run", is_flag=True, help="Only count the occurrences.")
 @click.option(
     "--yes", is_flag=True, help=f"Do not ask for confirmation above {ASK_ABOVE} occurrences."
@@ -55,6 +60,7 @@ def backfill(
     to_time: datetime | None,
     max_concurrent: int,
     again: bool,
+    downstream: bool,
     dry_run: bool,
     yes: bool,
     wait: bool,
@@ -91,10 +97,13 @@ def backfill(
                 to_time,
                 max_concurrent_runs=max_concurrent,
                 again=again,
+                downstream=downstream,
                 validate_only=True,
                 request_id=request_id,
             )
             _note_end(counted, to_time)
+            if downstream and counted.total_count:
+                _note_downstream(counted)
             if dry_run or not counted.total_count:
                 words = f"would run {_times(counted.total_count)}"
                 if not counted.total_count and again:
@@ -103,14 +112,17 @@ def backfill(
                     words = "nothing to run: no missed occurrences; --again reruns the range"
                 _show(settings, counted, words)
                 return
-            if counted.total_count > ASK_ABOVE and not yes:
-                _output.confirm(f"run {_times(counted.total_count)} of {counted.job}?")
+            is_wide = bool(counted.downstream) and _plan.on_terminal()
+            if (counted.total_count > ASK_ABOVE or is_wide) and not yes:
+                others = " and its downstream jobs" if counted.downstream else ""
+                _output.confirm(f"run {_times(counted.total_count)} of {counted.job}{others}?")
             found = client.backfill(
                 name,
                 from_time,
                 to_time,
                 max_concurrent_runs=max_concurrent,
                 again=again,
+                downstream=downstream,
                 request_id=request_id,
             )
         while wait and found is not None and (found.end_time is None or found.unfinished_count):
@@ -132,6 +144,18 @@ def _note_end(counted: Backfill, to_time: datetime | None) -> None:
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
 
 
+def _note_downstream(counted: Backfill) -> None:
+    own = counted.total_count - sum(each.count for each in counted.downstream)
+    _output.note(f"plan: {counted.job}: {_times(own)}")
+    for each in counted.downstream:
+        period = f"{shown_instant(each.from_time)} to {shown_instant(each.to_time)}"
+        _output.note(f"plan: {each.job}: {_times(each.count)}, {period}")
+    for name in counted.left_out:
+        _output.note(f"warning: {name} is left out, because you are not its operator")
+    if not counted.downstream and not counted.left_out:
+        _output.note("no other job has to be rerun for these occurrences")
+
+
 def _show(settings: Settings, found: Backfill, words: str) -> None:
     _output.show_object(
         settings, lambda: as_json(found), name=found.job, text=lambda: click.echo(words)
@@ -147,6 +171,8 @@ def _words(found: Backfill) -> str:
         done += ", in progress"
     if found.unfinished_count:
         done += f"; {found.unfinished_count} unfinished"
+    if found.failed_count:
+        done += f"; {found.failed_count} failed or cancelled"
     first = shown_instant(found.from_time) if found.from_time else "-"
     last = shown_instant(found.to_time) if found.to_time else "-"
     return f"{found.job}, {first} to {last}: {done}"

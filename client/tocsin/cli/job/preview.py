@@ -30,6 +30,7 @@ from tocsin.cli.job._field_options import field_options
 from tocsin.errors import ConfigError, Unavailable
 from tocsin.types import (
     Fire,
+    JobTimes,
     Preview,
 )
 
@@ -112,6 +113,12 @@ def _has_local_time(options: dict[str, Any]) -> bool:
     return any(time and getattr(time, "tzinfo", None) is None for time in times)
 
 
+def _needed(times: JobTimes) -> str:
+    if times.count == 1:
+        return f"{times.job} at {shown_instant(times.to_time)}"
+    return f"{times.job} from {shown_instant(times.from_time)} to {shown_instant(times.to_time)}"
+
+
 def _print_preview(preview: Preview) -> None:
     for description in preview.descriptions:
         click.echo(_output.safe(description))
@@ -123,6 +130,8 @@ def _print_preview(preview: Preview) -> None:
         columns.append(Column("CLOCK CHANGE", lambda fire: fire.dst_note))
     if any(fire.exclusion_note for fire in preview.fires):
         columns.append(Column("EXCLUDED", lambda fire: fire.exclusion_note))
+    if any(fire.needs for fire in preview.fires):
+        columns.append(Column("NEEDS", lambda fire: "; ".join(map(_needed, fire.needs))))
     if preview.fires:
         _output.table(
             [column.title for column in columns],

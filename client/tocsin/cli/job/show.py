@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._specs.times import shown_duration, shown_instant
+from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
@@ -152,6 +153,8 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("job", job.name),
             ("description", job.description.splitlines()),
             *[("schedule", shown_schedule(schedule)) for schedule in job.schedules],
+            *[("needs", NEED.write(need)) for need in job.needs],
+            *([("needs timeout", shown_duration(job.needs_timeout))] if job.needs else []),
             *[("after", shown_after(after)) for after in job.after],
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),

@@ -29,6 +29,7 @@ def apply_as(
         # An owner's changes count against its namespace, so they cannot evict an admin's.
         team = getattr(command, "by_owner", "")
         administrative = isinstance(command, _ADMINISTRATIVE) and not team
+        ignores_needs = getattr(command, "ignore_needs", False)
         for target in _targets(state, command, result.value):
             state.access.append(
                 AccessEvent(
@@ -37,7 +38,7 @@ def apply_as(
                     state.time_ms,
                     actor.principal,
                     actor.token_id,
-                    actor.action,
+                    actor.action + "/ignore-needs" * ignores_needs,
                     f"{team}/access: {target}" if team else target,
                     administrative,
                 ),

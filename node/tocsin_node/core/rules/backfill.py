@@ -22,18 +22,14 @@ from tocsin_node.core.command import BackfillRuns, BeginBackfill, EndBackfill, E
 from tocsin_node.core.model import (
     BulkOperation,
     Cause,
-    Job,
-    Origin,
     Outcome,
     Range,
-    Run,
     RunState,
     WideKind,
-    new_run,
-    utc_name,
+    changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, capacity, checks, runs
+from tocsin_node.core.rules import bulk, capacity, checks, needs, reruns, runs
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.store.history import divide_range
 from tocsin_node.core.store.runs import put_run
@@ -143,7 +139,8 @@ def cannot_run(state: State, command: BackfillRuns) -> Rejected | None:
         return Rejected(
             Reason.BLOCKED, f"backfill {change.id} already has {order.at_once} active runs"
         )
-    if refused := capacity.limit_refusal(state, shares.PENDING_RUNS, job.name, len(times)):
+    refused = capacity.limit_refusal(state, shares.PENDING_RUNS, job.name, len(times))
+    if refused and not needs.may_be_awaited(state, job.name, times[0]):
         return refused
     if not order.again and _divided(state, job.name, command) is None:
         return Rejected(Reason.STALE_PLAN, f"the ledger of {job.name} was changed concurrently")
@@ -194,22 +191,6 @@ def _divided(state: State, name: str, command: BackfillRuns) -> tuple[Range, lis
     return (kept, parts) if fits and in_order else None
 
 
-def run_of(state: State, job: Job, order: Order, time_ms: int) -> Run:
-    """A new run of one occurrence, by the present definition."""
-    again = f"~{order.again}" if order.again else ""
-    origin = Origin(
-        Cause.BACKFILL,
-        nominal_time_ms=time_ms,
-        due_time_ms=state.time_ms,
-        create_time_ms=state.time_ms,
-        create_index=state.index,
-        covers_from_ms=time_ms,
-        covers_to_ms=time_ms,
-        covers_count=1,
-    )
-    return new_run(job, f"{job.name}/{utc_name(time_ms)}{again}", origin)
-
-
 def begin_backfill(state: State, command: BeginBackfill) -> Result:
     if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
         return known
@@ -221,6 +202,8 @@ def begin_backfill(state: State, command: BeginBackfill) -> Result:
     at_once = min(max(command.at_once, 1), AT_ONCE_MAX)
     order = Order(command.name, command.from_ms, command.to_ms, at_once, command.again)
     change = bulk.begin(state, WideKind.BACKFILL, order.words(), total=command.total)
+    if command.rerun:
+        reruns.begin(state, command.request.id, command.rerun)
     checks.remember(state, command.request, command.name)
     return Applied(change)
 
@@ -234,14 +217,16 @@ def backfill_runs(state: State, command: BackfillRuns) -> Result:
         divide(state, order.job, command)
     job = state.jobs[order.job]
     for time_ms in command.times:
-        run = run_of(state, job, order, time_ms)
+        run = reruns.backfill_run(state, job, time_ms, order.again, change.id)
         old = state.runs.get(run.name)
         if old is None:
             put_run(state, run)
         elif checks.ended(old) and not order.again:  # it lapsed: nobody was ever given it
             again = runs.anew(state, old)
-            origin = replace(old.origin, cause=run.cause, due_time_ms=run.due_time_ms)
-            put_run(state, replace(again, origin=origin))
+            origin = replace(
+                old.origin, cause=run.cause, due_time_ms=run.due_time_ms, rerun=run.origin.rerun
+            )
+            put_run(state, changed(replace(again, origin=origin), released_to_ms=0))
     state.put_wide(
         replace(
             change,
@@ -260,7 +245,7 @@ def end_backfill(state: State, command: EndBackfill) -> Result:
         return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has ended")
     order = Order.read(change.subject)
     if command.cancelled:
-        for name in unfinished(state, order.job):
+        for name in (*unfinished(state, order.job), *reruns.downstream_runs(state, change.id)):
             if state.runs[name].state is RunState.PENDING:
                 runs.cancel(state, state.runs[name], "its backfill was cancelled")
         change = replace(change, subject=order.as_cancelled().words())

@@ -22,49 +22,59 @@ LAST_PART_CHARS_MAX = 80  # of the run before, as it is in the name of the run a
 _ENDS = {RunState.SUCCEEDED: Condition.SUCCESS, RunState.FAILED: Condition.FAILURE}
 
 
+def upstream_jobs(spec: JobSpec) -> list[str]:
+    """The jobs that a definition runs after or needs."""
+    return [after.job for after in spec.after] + [need.job for need in spec.needs]
+
+
 def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> Rejected | None:
-    """Why a definition may not come after the jobs that it names; None when it may.
+    """Why a definition may not depend on the jobs that it names; None when it may.
 
     Args:
         before: the definition that it replaces. What that one named may have been deleted since.
     """
-    if not spec.after:
+    if not (spec.after or spec.needs):
         return None
-    known = {after.job for after in before.after} if before is not None else frozenset[str]()
-    for after in spec.after:
-        if after.job == name:
+    known = upstream_jobs(before) if before is not None else []
+    for at, upstream in enumerate(upstream_jobs(spec)):
+        if upstream == name:
             return _cycle(name, name)
-        if state.job(after.job) is None and after.job not in known:
+        if state.job(upstream) is None and upstream not in known:
             return Rejected(
                 Reason.JOB_NOT_FOUND,
-                f"{name} depends on job {after.job}, which does not exist",
-                {"job": after.job},
+                f"{name} depends on job {upstream}, which does not exist",
+                {"job": upstream},
             )
-        others = state.dependants.get(after.job, {})
-        if name not in others and len(others) >= DEPENDANTS_MAX:
+        others = state.dependants.get(upstream, {})
+        if at < len(spec.after) and name not in others and len(others) >= DEPENDANTS_MAX:
             return Rejected(
                 Reason.QUOTA_EXCEEDED,
-                f"job {after.job} has reached its limit of {DEPENDANTS_MAX} dependent jobs",
+                f"job {upstream} has reached its limit of {DEPENDANTS_MAX} dependent jobs",
             )
+    for need in spec.needs:
+        job = state.job(need.job)
+        is_new = name not in state.needed_by.get(need.job, ())
+        if job is not None and not job.template.schedules and is_new:
+            message = f"{name} needs {need.job}, which has no schedule; use `after` for such a job"
+            return Rejected(Reason.UPSTREAM_UNSCHEDULED, message, {"job": need.job})
     return _upstream_refusal(state, name, spec)
 
 
 def _upstream_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
-    """Follows what a definition comes after, generation by generation: never back to itself.
+    """Follows what a definition depends on, generation by generation: never back to itself.
 
     Every new cycle goes through the new definition, so this finds each.
     """
-    seen: dict[str, str] = {after.job: name for after in spec.after}  # by whom it was named
+    seen = dict.fromkeys(upstream_jobs(spec))
     queue = list(seen)
     while queue:
-        job = state.job(queue.pop())
-        for after in job.template.after if job is not None else ():
-            assert job is not None
-            if after.job == name:
-                return _cycle(name, job.name)
-            if after.job not in seen:
-                seen[after.job] = job.name
-                queue.append(after.job)
+        if (job := state.job(queue.pop())) is not None:
+            for upstream in upstream_jobs(job.template):
+                if upstream == name:
+                    return _cycle(name, job.name)
+                if upstream not in seen:
+                    seen[upstream] = None
+                    queue.append(upstream)
         if len(seen) > UPSTREAM_MAX:
             return Rejected(
                 Reason.QUOTA_EXCEEDED, f"{name} depends on more than {UPSTREAM_MAX} jobs"

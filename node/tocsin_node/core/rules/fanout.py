@@ -16,6 +16,7 @@ from tocsin_node.core.command import (
     Command,
     Complete,
     Expire,
+    FailUnmet,
     Fire,
     Lapse,
     PauseJob,
@@ -33,7 +34,7 @@ from tocsin_node.core.store.state import State
 
 PART_RUNS = 1_000  # created or cancelled by one part, unless a single command creates more
 FREE_RUNS = 4  # that any batch may create, plus one for each of its commands
-_ENDINGS = (Complete, Expire, Lapse, Release)
+_ENDINGS = (Complete, Expire, FailUnmet, Lapse, Release)
 _Deciding = Fire | SettleJob | UpdateJob | PauseJob | ResumeJob | ReplanJob
 _MAY_DECIDE = Fires | ApplyJobs | _Deciding
 _NO_REQUEST = RequestKey("", b"")

@@ -57,6 +57,8 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
         return Rejected(Reason.NOT_READY, f"the job of run {run.name} was deleted")
     if state.pauses and holds.is_held(state, run):
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {holds.reason(state, run.job)}")
+    if run.template.needs and run.awaits_needs:
+        return Rejected(Reason.BLOCKED, f"run {run.name} waits for its needs")
     if stage.ready_time_ms > now_ms:
         return Rejected(Reason.NOT_DUE, f"run {run.name} may start at {run.ready_time_ms} ms")
     if run.template.start_deadline_ms is not None and past_deadline(state, run, now_ms=now_ms):
@@ -88,14 +90,18 @@ def excluded_by(state: State, run: Run) -> str | None:
 def deadline_ms(state: State, run: Run) -> int | None:
     """The last instant at which a run may start that never did; None: any.
 
-    Counted from the due time of the newest occurrence that the run covers. Whoever retries a run by
-    hand wants it late rather than never.
+    Counted from the due time of the newest occurrence that the run covers, or from its release if
+    it has needs. Whoever retries a run by hand wants it late rather than never.
     """
     after_ms = run.template.start_deadline_ms
     if after_ms is None or run.state is not RunState.PENDING:
         return None
     if run.last_token or run.hand_retry_count or run.cause is Cause.BACKFILL:
         return None
+    if run.awaits_needs:
+        return None
+    if run.stage.released_to_ms:
+        return run.ready_time_ms + after_ms
     due_ms = run.due_time_ms
     if run.nominal_time_ms is not None and run.covers_to_ms is not None:
         due_ms += run.covers_to_ms - run.nominal_time_ms

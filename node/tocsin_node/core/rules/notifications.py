@@ -37,7 +37,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, summaries
+from tocsin_node.core.rules import capacity, needs, summaries
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -177,6 +177,8 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
     )
+    if run.template.needs and (cause := needs.unmet_cause(run)):
+        event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
     _make(state, _about(state, event, run))
 
 

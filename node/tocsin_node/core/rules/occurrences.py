@@ -212,7 +212,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
 
 
 def _starts_too_late(job: Job, decision: Decision, now_ms: int) -> bool:
-    deadline_ms = job.template.start_deadline_ms
+    deadline_ms = None if job.template.needs else job.template.start_deadline_ms
     return deadline_ms is not None and now_ms > decision.due_time_ms + deadline_ms
 
 

@@ -19,6 +19,7 @@ from tocsin_node.core.command import (
     CancelRuns,
     Complete,
     Expire,
+    FailUnmet,
     Grant,
     Lapse,
     LeaseUsed,
@@ -50,8 +51,10 @@ from tocsin_node.core.rules import (
     dependants,
     holds,
     limits,
+    needs,
     notifications,
     overdue,
+    reruns,
 )
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.sweep import Sweep
@@ -284,9 +287,21 @@ def lapse(state: State, command: Lapse) -> Result:
     return Applied(run)
 
 
+def fail_unmet(state: State, command: FailUnmet) -> Result:
+    run = needs.to_fail(state, command)
+    if run is None:
+        return Rejected(Reason.STALE_PLAN, f"run {command.run} was changed concurrently")
+    _close_ranges(state, run)
+    reason = f"{needs.UNMET}: {command.cause}"
+    run = leases.finish(run, _FAILED, now_ms=state.time_ms, index=state.index, reason=reason)
+    _settle_run(state, run)
+    return Applied(run)
+
+
 def _close_ranges(state: State, run: Run) -> None:
     """No start deadline can end the run any more, so the ledger's RUN is final."""
-    if leases.deadline_ms(state, run) is not None and run.nominal_time_ms is not None:
+    awaits = run.awaits_needs and run.template.start_deadline_ms is not None
+    if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
         rewrite_ranges(
             state,
             run.job,
@@ -354,10 +369,10 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         return _same_refusals(state, command.request, known)
     refusals: list[Reason | None] = []
     for name in command.names:
-        refused = cannot_retry(state, name)
+        refused = cannot_retry(state, name, ignore_needs=command.ignore_needs)
         refusals.append(refused)
         if refused is None:
-            _requeue(state, state.runs[name], command.current_definition)
+            _retry(state, state.runs[name], command)
     checks.remember(state, command.request, _refusals_text(refusals))
     return Applied(tuple(refusals))
 
@@ -397,8 +412,8 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
-        elif capacity.refusal(state, shares.PENDING_RUNS, name) is None:
-            _requeue(state, run, command.current_definition)
+        elif _has_room(state, run):
+            _retry(state, run, command)
         else:
             continue
         changed_count += 1
@@ -427,20 +442,33 @@ def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
     )
 
 
-def cannot_retry(state: State, name: str) -> Reason | None:
+def cannot_retry(state: State, name: str, *, ignore_needs: bool = False) -> Reason | None:
     """Why a run cannot be made to wait again by hand; None when it can."""
     run = state.runs.get(name)
     if run is None or state.job(run.job) is None:
         return Reason.RUN_NOT_FOUND
     if not checks.ended(run):
-        return Reason.RUN_NOT_ENDED
+        return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
     if run.state is RunState.SUCCEEDED:
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
-    if capacity.refusal(state, shares.PENDING_RUNS, name) is not None:
-        return Reason.QUOTA_EXCEEDED
-    return None
+    return None if _has_room(state, run) else Reason.QUOTA_EXCEEDED
+
+
+def _has_room(state: State, run: Run) -> bool:
+    is_free = capacity.refusal(state, shares.PENDING_RUNS, run.name) is None
+    return is_free or needs.may_be_awaited(state, run.job, run.covers_from_ms)
+
+
+def _retry(state: State, run: Run, command: RetryRuns | SweepRuns) -> None:
+    """Retries a run by hand. It waits for its needs again, unless they are to be ignored."""
+    if checks.ended(run):
+        _requeue(state, changed(run, released_to_ms=0), command.current_definition)
+    elif command.current_definition:
+        restart(state, run)
+    if command.ignore_needs and (run := state.runs[run.name]).awaits_needs:
+        put_run(state, needs.released(state, run))
 
 
 def _requeue(state: State, run: Run, current_definition: bool) -> None:
@@ -510,6 +538,8 @@ def _after_end(state: State, run: Run, own: RunIndex) -> None:
     streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
+        if run.origin.rerun:
+            reruns.run_ended(state, run)
     if state.dependants:
         dependants.start(state, run)
     if state.subscriptions:

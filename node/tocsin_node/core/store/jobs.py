@@ -94,6 +94,8 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
     if before is not None:
         for after in before.template.after:
             _discard(state.dependants, after.job, before.name)
+        for need in before.template.needs:
+            _discard(state.needed_by, need.job, before.name)
         for calendar in before.template.exclusions:
             _discard(state.calendar_jobs, calendar, before.name)
         for watched in _watched_by(before):
@@ -101,6 +103,8 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
     if job is not None and not job.deleted:
         for after in job.template.after:
             state.dependants.setdefault(after.job, {})[job.name] = None
+        for need in job.template.needs:
+            state.needed_by.setdefault(need.job, {})[job.name] = None
         for calendar in job.template.exclusions:
             state.calendar_jobs.setdefault(calendar, {})[job.name] = None
         for watched in _watched_by(job):

@@ -38,6 +38,7 @@ from tocsin_node.core.model import (
     TimeBase,
     ZoneRules,
 )
+from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
@@ -149,11 +150,13 @@ class State:
         "limits",
         "loaded_templates",
         "namespace_leases",
+        "needed_by",
         "pauses",
         "pending",
         "queue_leases",
         "reported",
         "requests",
+        "reruns",
         "restored",
         "retention",
         "run_drops_left",
@@ -205,6 +208,7 @@ class State:
         self.calendars: dict[str, Calendar] = {}  # by name
         self.calendar_versions: dict[tuple[str, int], CalendarSpec] = {}  # by name and version
         self.wide: dict[int, BulkOperation] = {}  # by id, those that go on and the last that ended
+        self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
         self.zones: dict[str, str] = {}  # the release whose rules each zone in use has now
         self.zone_rules: dict[tuple[str, str], bytes] = {}  # by zone and release, see zones.py
         self.run_drops_left = 0  # finished runs that retention may drop in this entry
@@ -245,6 +249,7 @@ class State:
         self.timers = Timers(self.pauses, self.deadlines, self.gates)
         self.tombstones: OrderedSet = {}  # deleted jobs of which a run has not ended
         self.dependants: dict[str, OrderedSet] = {}  # jobs that run after one, by its name
+        self.needed_by: dict[str, OrderedSet] = {}  # jobs that need one, by its name
         self.subscriptions: dict[str, OrderedSet] = {}  # by the job, or the namespace, they watch
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first

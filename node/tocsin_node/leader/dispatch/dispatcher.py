@@ -85,8 +85,9 @@ class Dispatcher(LeaderLoop):
         return self._placement.ready.oldest_due_time_ms()
 
     def knows(self, run: str) -> bool:
-        """Whether a waiting run is queued, delayed, blocked or being granted."""
-        return self._placement.place_of(run) is not NOWHERE
+        """Whether a waiting run is queued, delayed, blocked, being granted or not released yet."""
+        stored = self._replica.state.runs.get(run)
+        return self._placement.place_of(run) is not NOWHERE or bool(stored and stored.awaits_needs)
 
     def explain(self, run: Run) -> str:
         """Why a run waits, for people; "" when it does not, or when only the leader knows."""

@@ -12,6 +12,7 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.planning.needs import Judge
 
 
 def from_state(state: State, run: Run, now_ms: int) -> str:
@@ -20,6 +21,8 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
         return "its job was deleted, and it is about to be cancelled"
     if holds.is_held(state, run):
         return holds.reason(state, run.job)
+    if run.awaits_needs and run.ready_time_ms <= now_ms:
+        return Judge(state).explain(run)
     if run.ready_time_ms > now_ms:
         if run.state is RunState.RETRY_WAIT:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"

@@ -119,7 +119,9 @@ class Placement:
             )
             ticket.features = features.required_by(run)
             tickets[name] = ticket
-            if not_before_ms or run.stage.ready_time_ms > now_ms:
+            if spec.needs and run.awaits_needs:
+                del tickets[name]  # its release changes the run, which places it again
+            elif not_before_ms or run.stage.ready_time_ms > now_ms:
                 self._delay(ticket, max(not_before_ms, run.stage.ready_time_ms))
             elif spec.start_deadline_ms is not None and rules.past_deadline(
                 state, run, now_ms=now_ms

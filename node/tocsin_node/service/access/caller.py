@@ -74,6 +74,10 @@ class Caller:
         """Whether counts may include every namespace."""
         return self.has(Role.MONITOR) or self.has(Role.VIEWER)
 
+    def operates(self, name: str) -> bool:
+        """Whether the caller may start runs of a job, given by its full name."""
+        return self.has(Role.OPERATOR, namespace_of(name))
+
     def sees(self, name: str) -> bool:
         """Whether the caller may read a namespace, or a job, run or calendar by its full name."""
         return self.has(Role.VIEWER, namespace_of(name))
@@ -98,6 +102,8 @@ class Caller:
         self.require(Role.EDITOR, namespace_of(name))
         if spec.notify is not None and not ALARM_EVENTS.isdisjoint(spec.notify.events):
             self.require(Role.ADMIN, purpose="to subscribe to cluster alarms")
+        for need in spec.needs:
+            self.require(Role.VIEWER, namespace_of(need.job), f"for a job that needs {need.job}")
         for after in spec.after:
             self.require(Role.VIEWER, namespace_of(after.job), f"to run a job after {after.job}")
         if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):

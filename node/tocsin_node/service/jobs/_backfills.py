@@ -6,23 +6,32 @@ through.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.command import Command, RequestKey
-from tocsin_node.core.model import BulkOperation, WideKind
+from tocsin_node.core.command import Command
+from tocsin_node.core.model import BulkOperation, Job, WideKind
+from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import backfill as rules
+from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.backfill import Order
+from tocsin_node.planning import downstream
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
+from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.base import Known, ServiceBase
 from tocsin_node.service.context import CallContext
 
 AT_ONCE_DEFAULT = 10
 TOTAL_MAX = 100_000  # occurrences of one backfill
+LEFT_OUT_MAX = 100
 LOOKED_AT_MAX = 1_000_000  # nominal times, excluded ones among them
 
 
@@ -60,11 +69,12 @@ class Backfills(ServiceBase):
             to_ms,
             at_once,
             request.again,
+            *(["downstream"] if request.downstream else []),
         )
         faults.refuse_if_any()
         await self._fresh(False, context)
         if (index := self._repeated(key)) is not None:
-            return job_pb2.BackfillJobResponse(backfill=self._told(index))
+            return job_pb2.BackfillJobResponse(backfill=self._told(index, context.caller))
         job = self._replica.state.job(name)
         if job is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
@@ -73,28 +83,44 @@ class Backfills(ServiceBase):
             from_ms = max(from_ms, self._replica.state.ledger[name].floor_ms + 1)
         again = request.request_id if request.again else ""
         order = Order(name, from_ms, to_ms, at_once, again)
-        total, last_ms = await self._count(order)
+        times, plan = await self._times(order), downstream.Plan()
+        if request.downstream and times:
+            await self._plan(job, times, plan, context)
+        rerun = tuple(plan.jobs) if len(plan.jobs) > 1 else ()
+        total = len(times) + sum(part.count for part in rerun[1:])
         if request.validate_only or not total:
             planned = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, total)
-            counted = _proto(planned, unfinished=0)
-            _convert.put_time(counted.last_time, last_ms)
+            counted = _proto(planned, rerun, unfinished=0)
+            _convert.put_time(counted.last_time, times[-1] if times else None)
+            counted.left_out.extend(filter(context.caller.sees, plan.denied[:LEFT_OUT_MAX]))
             return job_pb2.BackfillJobResponse(backfill=counted)
-        change = await self._begin(key, job.uid, order, total, context)
-        return job_pb2.BackfillJobResponse(backfill=self._told(change))
+        begin = commands.BeginBackfill(
+            key, name, job.uid, from_ms, to_ms, at_once, total, again, rerun
+        )
+        change = await self._begin(begin, context)
+        return job_pb2.BackfillJobResponse(backfill=self._told(change, context.caller))
 
-    async def _begin(
-        self, key: RequestKey, uid: int, order: Order, total: int, context: CallContext
-    ) -> int:
+    async def _plan(
+        self, job: Job, times: list[int], plan: downstream.Plan, context: CallContext
+    ) -> None:
+        state, pace = self._replica.state, self._slices.begin()
+        try:
+            for _ in downstream.plan_rerun(state, job, times, context.caller.operates, plan):
+                await pace.look()
+        except downstream.TooLarge as error:
+            raise admission.refuse_field("downstream", str(error), "fewer") from None
+
+    async def _begin(self, begin: commands.BeginBackfill, context: CallContext) -> int:
         """Id of the backfill, also if this very request has begun it before."""
+        key = begin.request
 
         def decide() -> Command | Known:
             if (index := self._repeated(key)) is not None:
                 return Known(index)
             # The ledger may have forgotten meanwhile.
-            floor_ms = self._replica.state.ledger[order.job].floor_ms
-            from_ms = order.from_ms if order.again else max(order.from_ms, floor_ms + 1)
-            return commands.BeginBackfill(
-                key, order.job, uid, from_ms, order.to_ms, order.at_once, total, order.again
+            floor_ms = self._replica.state.ledger[begin.name].floor_ms
+            return (
+                begin if begin.again else replace(begin, from_ms=max(begin.from_ms, floor_ms + 1))
             )
 
         begun = await self._change(decide, context)
@@ -111,7 +137,7 @@ class Backfills(ServiceBase):
         name = admission.job_name(request.name, "name", faults)
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
-        return job_pb2.GetBackfillResponse(backfill=self._newest(name))
+        return job_pb2.GetBackfillResponse(backfill=self._newest(name, context.caller))
 
     async def CancelBackfill(  # noqa: N802
         self, request: job_pb2.CancelBackfillRequest, context: CallContext
@@ -124,31 +150,31 @@ class Backfills(ServiceBase):
         def decide() -> Command | Known:
             change = rules.of_job(self._replica.state, name)
             if change is None or self._repeated(key) is not None:
-                return Known(self._newest(name))
+                return Known(self._newest(name, context.caller))
             return commands.EndBackfill(key, change.id, cancelled=True)
 
         await self._change(decide, context)
-        return job_pb2.CancelBackfillResponse(backfill=self._newest(name))
+        return job_pb2.CancelBackfillResponse(backfill=self._newest(name, context.caller))
 
-    async def _count(self, order: Order) -> tuple[int, int | None]:
-        """The number of occurrences that an order would run, and the time of the last.
+    async def _times(self, order: Order) -> list[int]:
+        """The occurrences that an order would run.
 
         Raises:
             RequestError: they are too many for one.
         """
-        total, last_ms, pace = 0, None, self._slices.begin()
+        times, pace = list[int](), self._slices.begin()
         found = candidates(self._replica.state, order, order.from_ms - 1)
         for number, (time_ms, _, allowed) in enumerate(found):
             if allowed:
-                total, last_ms = total + 1, time_ms
-            if total > TOTAL_MAX or number > LOOKED_AT_MAX:
+                times.append(time_ms)
+            if len(times) > TOTAL_MAX or number > LOOKED_AT_MAX:
                 message = f"more than {TOTAL_MAX} occurrences; backfill a shorter period"
                 raise admission.refuse_field("to_time", message, "fewer")
             if number % 100 == 0:
                 await pace.look()
-        return total, last_ms
+        return times
 
-    def _newest(self, name: str) -> job_pb2.Backfill | None:
+    def _newest(self, name: str, caller: Caller) -> job_pb2.Backfill | None:
         """The newest backfill of a job.
 
         Raises:
@@ -157,17 +183,25 @@ class Backfills(ServiceBase):
         if self._replica.state.job(name) is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
         change = rules.of_job(self._replica.state, name, over=True)
-        return None if change is None else self._told(change.id)
+        return None if change is None else self._told(change.id, caller)
 
-    def _told(self, id_: int) -> job_pb2.Backfill:
+    def _told(self, id_: int, caller: Caller) -> job_pb2.Backfill:
         change = self._replica.state.wide.get(id_)
         if change is None:  # it was over so long ago that nothing is known of it
             return job_pb2.Backfill(id=id_)
-        job = Order.read(change.subject).job
-        return _proto(change, unfinished=len(rules.unfinished(self._replica.state, job)))
+        state, job = self._replica.state, Order.read(change.subject).job
+        unfinished = len(rules.unfinished(state, job)) + len(reruns.downstream_runs(state, id_))
+        parts = state.reruns[id_].jobs if id_ in state.reruns else ()
+        proto = _proto(change, parts, unfinished=unfinished)
+        for at in reversed(range(len(proto.downstream))):
+            if not caller.sees(proto.downstream[at].job):
+                del proto.downstream[at]
+        return proto
 
 
-def _proto(change: BulkOperation, *, unfinished: int) -> job_pb2.Backfill:
+def _proto(
+    change: BulkOperation, parts: Sequence[RerunJob], *, unfinished: int
+) -> job_pb2.Backfill:
     order = Order.read(change.subject)
     proto = job_pb2.Backfill(
         id=change.id,
@@ -180,6 +214,11 @@ def _proto(change: BulkOperation, *, unfinished: int) -> job_pb2.Backfill:
     )
     _convert.put_time(proto.from_time, order.from_ms)
     _convert.put_time(proto.to_time, order.to_ms)
+    for part in parts[1:]:
+        item = proto.downstream.add(job=part.job, count=part.count)
+        _convert.put_time(item.from_time, part.time_at(0))
+        _convert.put_time(item.to_time, part.time_at(part.count - 1))
+    proto.failed_count = sum(part.failed_count for part in parts)
     if change.id:
         _convert.put_time(proto.begin_time, change.time_ms)
         _convert.put_time(proto.end_time, change.end_time_ms)

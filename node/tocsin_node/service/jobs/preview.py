@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Schedule
+from tocsin_node.core.model import Job, Schedule
 from tocsin_node.core.rules import calendars as calendar_rules
 from tocsin_node.core.rules.zones import with_rules
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import windows
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import Fire, describe, preview, surprises
 from tocsin_node.service import _convert, status
@@ -15,12 +19,27 @@ from tocsin_node.service._exclusions import excluded, what_is_left
 from tocsin_node.service._pages import (
     Slices,
 )
+from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._lookup import require_job
 
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
+NEEDED_MAX = 1_000  # upstream times that are counted
+
+
+def _needed(state: State, job: Job, time_ms: int, caller: Caller) -> Iterator[job_pb2.JobTimes]:
+    """The upstream times that a nominal time needs, by the current schedules."""
+    for need in job.template.needs:
+        upstream = state.job(need.job)
+        if upstream is None or not caller.sees(need.job):
+            continue
+        if (pair := windows.planned_pair(job, need, upstream, time_ms, NEEDED_MAX)) is not None:
+            times = job_pb2.JobTimes(job=need.job, count=pair[2])
+            _convert.put_time(times.from_time, pair[0])
+            _convert.put_time(times.to_time, pair[1])
+            yield times
 
 
 class JobPreview(ServiceBase):
@@ -75,6 +94,8 @@ class JobPreview(ServiceBase):
             proto = response.fires.add(local_time=fire.local_time, dst_note=fire.dst_note)
             _convert.put_time(proto.time, fire.time_ms)
             found = excluded(exclusions, calendars, policy, fire.time_ms)
+            if name and not request.schedules and (job := state.job(name)) is not None:
+                proto.needs.extend(_needed(state, job, fire.time_ms, context.caller))
             await pace.look()
             if found is not None:
                 proto.exclusion_note, proto.skipped = found.note, found.moved_to_ms is None

@@ -96,7 +96,8 @@ class JobReads(ServiceBase):
             state, now_ms = self._replica.state, self._replica.clock.now_ms()
             proto.held_run_count = _pauses.held_count(state, name, now_ms)
             proto.catchup_count = _pauses.catchup_count(state, job, now_ms)
-        dependants = self._replica.state.dependants.get(name, ())
+        state = self._replica.state
+        dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
         return job_pb2.GetJobResponse(job=proto, dependants=after)
 

@@ -19,6 +19,8 @@ def start_ms(run: Run) -> int | None:
 def lateness_ms(run: Run, now_ms: int) -> int | None:
     if run.origin.cause is Cause.BACKFILL or run.stage.hand_retry_count:
         return None  # It was asked for after its time.
+    if run.template.needs:
+        return None  # It starts when other jobs have finished.
     is_waiting = run.stage.state is RunState.PENDING and not run.stage.attempt_count
     until_ms = now_ms if is_waiting else start_ms(run)
     return None if until_ms is None else max(0, until_ms - run.origin.due_time_ms)

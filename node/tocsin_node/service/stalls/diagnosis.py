@@ -13,12 +13,13 @@ from itertools import chain, islice
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
-from tocsin_node.core.rules import brakes, holds, limits
+from tocsin_node.core.rules import brakes, holds, limits, needs
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.planning.needs import Judge
 from tocsin_node.service import _convert
 from tocsin_node.service.stalls import kinds
 from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
@@ -49,12 +50,18 @@ class Diagnosis:
     ) -> None:
         self._state, self._now_ms, self._serving, self._sees = state, now_ms, serving, sees
         self._unserved: dict[Route, str] = {}
+        self._judge = Judge(state)
         self._broken: dict[str, Stall | None] = {}
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
         """The stalls of a job, or those it would have after an edit to `proposed`."""
         spec = proposed or job.template
-        return [*self._of_hold(job), *self._of_runs(job, spec), *self._of_upstream(spec)]
+        return [
+            *self._of_hold(job),
+            *self._of_runs(job, spec),
+            *self._of_upstream(spec),
+            *self._of_needs(job, spec),
+        ]
 
     def show(self, job: Job) -> job_pb2.Job:
         """The job as a message, with its stalls."""
@@ -159,6 +166,19 @@ class Diagnosis:
             ):
                 found[stall] = None
         return iter(found)
+
+    def _of_needs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
+        """A deleted upstream job, or else what the oldest waiting run needs repaired."""
+        needed = [need.job for need in spec.needs if self._sees(need.job)]
+        if gone := [name for name in needed if self._state.job(name) is None]:
+            yield Stall(kinds.UPSTREAM_DELETED, gone[0], f"upstream job {gone[0]} was deleted")
+        elif needed and (run := next(needs.waiting_runs(self._state, job.name), None)):
+            answers = [each for each in self._judge.of_run(run) if each.times.job in needed]
+            if (gap := self._judge.first_cause(answers)) is not None and gap.needs_repair:
+                message, fix = self._judge.describe(gap), self._judge.repair(gap, run)
+                yield Stall(
+                    kinds.NEEDS_UNMET, gap.job, message, 1, (run.name,), run.due_time_ms, fix
+                )
 
     def _first_broken(self, name: str) -> Stall | None:
         """The nearest failed or deleted job: this one, or one that it needs in order to run."""

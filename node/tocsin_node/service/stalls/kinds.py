@@ -63,6 +63,12 @@ UPSTREAM_DELETED = Kind(
     "create {subject} again, or remove the dependency on it",
     about_job=True,
 )
+NEEDS_UNMET = Kind(
+    "needs_unmet",
+    "some runs wait for an upstream job that needs attention",
+    "tocsin job get {job}",
+    about_job=True,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +85,14 @@ class Stall:
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_ms: int | None = None
+    fix: str = ""  # in place of its kind's
 
     def to_proto(self, job: str) -> job_pb2.Stall:
         proto = job_pb2.Stall(
             kind=self.kind.name,
             subject=self.subject,
             message=self.message,
-            fix=self.kind.fix.format(subject=self.subject, job=job),
+            fix=self.fix or self.kind.fix.format(subject=self.subject, job=job),
             run_count=self.run_count,
             runs=self.runs,
         )

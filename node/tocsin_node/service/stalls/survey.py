@@ -30,6 +30,8 @@ def suspects(state: State) -> Iterator[str | None]:
     few_wait = len(state.waiting) < len(state.run_indexes)
     for own in list((state.waiting if few_wait else state.run_indexes).values()):
         yield own.name if own.pending or own.active else None
+    for upstream in list(state.needed_by):
+        yield from list(state.needed_by.get(upstream, ())) if not state.job(upstream) else [None]
     seen = set[str]()
     for upstream in list(state.dependants):
         stack = [upstream] if upstream in state.failed or state.job(upstream) is None else []

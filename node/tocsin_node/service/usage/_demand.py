@@ -82,7 +82,9 @@ class Backlog:
             if stage.ready_time_ms < now_ms + SCANNED_MINUTES * MINUTE_MS:
                 self.delayed[spec.queue][namespace][stage.ready_time_ms // MINUTE_MS] += 1
             return
-        due_ms = run.origin.due_time_ms
+        if spec.needs and run.awaits_needs:
+            return
+        due_ms = stage.ready_time_ms if stage.released_to_ms else run.origin.due_time_ms
         if due_ms < self.oldest_due_ms.get(namespace, UNLIMITED) and not (
             stage.attempt_count or stage.hand_retry_count or run.origin.cause is _BACKFILL
         ):

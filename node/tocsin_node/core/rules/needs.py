@@ -1,0 +1,108 @@
+"""`needs`: which runs wait for other jobs, and what releasing or failing them checks.
+
+The leader evaluates the schedules (planning/needs.py). Its commands name the log index at which it
+looked, and are refused for a run if anything that the answer depends on has changed since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, takewhile
+
+from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns
+from tocsin_node.core.model import SCHEDULED_CAUSES, Run, RunState, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+UNMET = "upstream-unmet"  # the error kind, which begins the reason of such a run
+_CLOCK_CHANGE_MS = 3 * 3_600_000  # by which an offset in days may differ from its length
+
+
+def timeout_ms(state: State, run: Run) -> int:
+    """When a waiting run fails: counted from the newest time that it covers, or from its retry."""
+    origin = run.origin
+    due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
+    spec = state.jobs[run.job].template
+    return max(due_ms, run.ready_time_ms) + (spec.needs_timeout_ms or run.template.needs_timeout_ms)
+
+
+def unmet_cause(run: Run) -> str:
+    """Why a run failed for its needs; "" if it did not."""
+    kind, _, cause = run.reason.partition(": ")
+    return cause if kind == UNMET and run.awaits_needs and run.state is RunState.FAILED else ""
+
+
+def released(state: State, run: Run) -> Run:
+    """The run, free to start for the times that it covers now."""
+    return changed(
+        run,
+        released_to_ms=run.covers_to_ms,
+        ready_time_ms=max(run.ready_time_ms, state.time_ms),
+        revision=state.index,
+    )
+
+
+def release_runs(state: State, command: ReleaseRuns) -> Result:
+    """Yields the names of the runs that it released."""
+    if any(_has_changed(state, times, command.seen_index) for times in command.times):
+        return Rejected(Reason.STALE_PLAN, "an upstream job was changed concurrently")
+    done = []
+    for name in command.runs:
+        if (run := _as_seen(state, name, command.seen_index)) is not None:
+            put_run(state, released(state, run))
+            done.append(name)
+    return Applied(tuple(done))
+
+
+def to_fail(state: State, command: FailUnmet) -> Run | None:
+    return _as_seen(state, command.run, command.seen_index)
+
+
+def _as_seen(state: State, name: str, seen_index: int) -> Run | None:
+    run = state.runs.get(name)
+    if run is None or run.state is not RunState.PENDING or not run.awaits_needs:
+        return None
+    return run if max(run.revision, state.jobs[run.job].version) <= seen_index else None
+
+
+def _has_changed(state: State, times: NeededTimes, seen_index: int) -> bool:
+    """Whether the upstream job was edited, or one of these times began to run again."""
+    job = state.job(times.job)
+    if job is None or job.version > seen_index:
+        return True
+    if (own := state.run_indexes.get(job.name)) is None:
+        return False
+
+    def is_recent(run: Run) -> bool:
+        return run.revision > seen_index
+
+    failed = takewhile(lambda name: state.runs[name].end_index > seen_index, reversed(own.failed))
+    runs = map(state.runs.__getitem__, chain(own.pending, own.active, failed))
+    return any(
+        run.cause in SCHEDULED_CAUSES
+        and (run.covers_to_ms or 0) > times.after_ms
+        and (run.covers_from_ms or 0) <= times.until_ms
+        for run in filter(is_recent, runs)
+    )
+
+
+def waiting_runs(state: State, job: str) -> Iterator[Run]:
+    """The runs of a job that wait for their needs."""
+    runs = map(state.runs.__getitem__, state.pending.get(job, ()))
+    return (run for run in runs if run.awaits_needs)
+
+
+def may_be_awaited(state: State, job: str, time_ms: int | None) -> bool:
+    """Whether a run may be waiting for this time of a job. It evaluates no schedule.
+
+    The limits on pending runs let such a time run again, or the waiting runs that fill them could
+    never be released.
+    """
+    for name in state.needed_by.get(job, ()) if time_ms is not None else ():
+        offset_ms = next(n.offset_ms for n in state.jobs[name].template.needs if n.job == job)
+        offset_ms += _CLOCK_CHANGE_MS if offset_ms else 0
+        for run in waiting_runs(state, name):
+            if (time_ms or 0) <= (run.covers_to_ms or 0) + offset_ms:
+                return True
+    return False

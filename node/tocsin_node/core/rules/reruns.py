@@ -1,0 +1,103 @@
+"""`backfill --downstream`: stores its plan, creates the downstream runs and records their ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import RerunTimes
+from tocsin_node.core.model import Cause, Job, Origin, Run, namespace_of, new_run, utc_name
+from tocsin_node.core.rerun import Rerun, RerunJob
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import capacity, needs
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+KEPT_PER_NAMESPACE = 20  # that have created all their runs
+
+
+def begin(state: State, request: str, jobs: tuple[RerunJob, ...]) -> None:
+    """Stores the plan of the backfill that this entry begins, and drops old ones."""
+    namespace, kept = namespace_of(jobs[0].job), 1
+    for old in reversed(list(state.reruns.values())):
+        if old.id in state.wide_active:
+            continue
+        is_own = namespace_of(old.jobs[0].job) == namespace
+        kept += is_own
+        is_expired = old.time_ms + state.limits.run_retention_ms < state.time_ms
+        if is_expired or (is_own and kept > KEPT_PER_NAMESPACE):
+            del state.reruns[old.id]
+    state.reruns[state.index] = Rerun(state.index, request, state.time_ms, jobs)
+
+
+def backfill_run(state: State, job: Job, time_ms: int, request: str, change: int) -> Run:
+    """A new run of one occurrence. With a request id, it has a name of its own."""
+    origin = Origin(
+        Cause.BACKFILL,
+        nominal_time_ms=time_ms,
+        due_time_ms=state.time_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        covers_from_ms=time_ms,
+        covers_to_ms=time_ms,
+        covers_count=1,
+        rerun=change if change in state.reruns else 0,
+    )
+    suffix = f"~{request}" if request else ""
+    return new_run(job, f"{job.name}/{utc_name(time_ms)}{suffix}", origin)
+
+
+def unfinished(state: State, change: int, job: str) -> Iterator[Run]:
+    """The runs of a job in a rerun that have not ended."""
+    names = (*state.pending.get(job, ()), *state.active.get(job, ()))
+    return (run for run in map(state.runs.__getitem__, names) if run.origin.rerun == change)
+
+
+def downstream_runs(state: State, change: int) -> list[str]:
+    """The unfinished runs that a backfill has created for its downstream jobs."""
+    parts = state.reruns[change].jobs[1:] if change in state.reruns else ()
+    return [run.name for part in parts for run in unfinished(state, change, part.job)]
+
+
+def remaining(state: State, change: int) -> list[RerunJob]:
+    """The downstream jobs that still exist and have runs to create."""
+    rerun = state.reruns.get(change)
+    return [
+        part
+        for part in (rerun.jobs[1:] if rerun is not None else ())
+        if part.created < part.count
+        and (job := state.job(part.job)) is not None
+        and job.uid == part.uid
+    ]
+
+
+def room(state: State, job: str, time_ms: int, wanted: int) -> int:
+    """How many of the wanted backfill runs, from this time on, the limit on pending runs admits."""
+    free = capacity.room(state, shares.PENDING_RUNS, namespace_of(job))
+    return wanted if free >= wanted or needs.may_be_awaited(state, job, time_ms) else free
+
+
+def rerun_times(state: State, command: RerunTimes) -> Result:
+    change = state.wide_active.get(command.change)
+    part = next((p for p in remaining(state, command.change) if p.job == command.job), None)
+    if change is None or part is None or part.created != command.created:
+        return Rejected(Reason.STALE_PLAN, f"backfill {command.change} has moved on")
+    rerun, end = state.reruns[change.id], min(part.created + command.count, part.count)
+    for at in range(part.created, end):
+        run = backfill_run(state, state.jobs[part.job], part.time_at(at), rerun.request, change.id)
+        if run.name not in state.runs:
+            put_run(state, run)
+    state.reruns[change.id] = rerun.with_job(replace(part, created=end))
+    state.put_wide(replace(change, done=change.done + end - part.created))
+    return Applied()
+
+
+def run_ended(state: State, run: Run) -> None:
+    rerun = state.reruns.get(run.origin.rerun)
+    part = None if rerun is None else rerun.of_job(run.job)
+    if rerun is not None and part is not None and part.uid == run.uid:
+        state.reruns[rerun.id] = rerun.with_job(
+            part.with_state(run.nominal_time_ms or 0, run.state)
+        )

@@ -1,0 +1,178 @@
+"""Releases runs whose needs are met, and fails those that have waited too long.
+
+Waiting runs are grouped by what they wait for, so a change of an upstream job is evaluated once for
+all runs with the same window. The next leader rebuilds the groups from the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import defaultdict
+from collections.abc import Iterator
+
+from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns
+from tocsin_node.core.model import Run, RunState
+from tocsin_node.core.rules import needs as rules
+from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
+from tocsin_node.planning.needs import Judge, Question
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+STEP_RUNS = 250  # released or failed by one log entry
+STEP_GROUPS = 50  # each is checked against the runs of its upstream jobs
+REST_FACTOR = 4  # times the length of a check that found nothing, before the next one
+
+
+class Needs(LeaderLoop):
+    """The runs that wait for their needs, while this node leads."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__("needs")
+        self._replica = replica
+        self._reset()
+        replica.subscribe(self._on_changes)
+
+    def _reset(self) -> None:
+        self._inherited: Iterator[str] | None = None
+        self._to_check: dict[str, None] = {}  # runs
+        self._changed: dict[str, None] = {}  # upstream jobs
+        self._groups: dict[str, dict[Question, set[str]]] = {}  # by upstream job
+        self._parked: dict[str, tuple[int, list[Question]]] = {}  # by run, with its timeout
+        self._timeouts: list[tuple[int, str]] = []  # heap; may hold outdated items
+
+    def _on_start(self) -> None:
+        self._inherited = iter(list(self._replica.state.waiting))
+
+    async def _clean_up(self) -> None:
+        self._reset()
+
+    def _on_changes(self, changes: Changes) -> None:
+        if self._loop is None:
+            return
+        for run in changes.waiting:
+            if run.template.needs and (run.awaits_needs or run.name in self._parked):
+                self._to_check[run.name] = None
+        if groups := self._groups:
+            self._changed.update((name, None) for name in changes.jobs if name in groups)
+            for name in changes.over:
+                if name in self._parked:
+                    self._unpark(name)
+                if (job := name.rpartition("/")[0]) in groups:
+                    self._changed[job] = None
+            for job in changes.edited:
+                for run in rules.waiting_runs(changes.state, job):
+                    self._to_check[run.name] = None
+        if self._to_check or self._changed:
+            self._wake.set()
+
+    async def _pass(self) -> None:
+        clock = self._replica.clock
+        time_slice, judge = TimeSlice(clock), Judge(self._replica.state)
+        if self._inherited is not None:
+            await time_slice.run(map(self._inherit, self._inherited))
+            self._inherited = None
+        began_ms = clock.elapsed_ms()
+        await time_slice.run(self._follow_upstream(judge))
+        spent_ms = clock.elapsed_ms() - began_ms
+        await time_slice.run(self._follow_timeouts())
+        step = _Step()
+        try:
+            await time_slice.run(self._check_runs(judge, step))
+            if step.runs:
+                await self._replica.execute_many(step.commands(), reserved=True)
+        finally:
+            # Those that were rejected, or whose outcome is unknown, still wait.
+            self._to_check.update(dict.fromkeys(step.runs))
+        if self._to_check:
+            await time_slice.pause()
+            return
+        if spent_ms > 1 and not step.runs:
+            await asyncio.sleep(min(REST_FACTOR * spent_ms, SLEEP_MS_MAX) / 1_000)
+        sleep_ms = None
+        if self._timeouts:
+            sleep_ms = max(1, min(self._timeouts[0][0] - clock.now_ms(), SLEEP_MS_MAX))
+        await self._wake.wait(sleep_ms)
+
+    def _inherit(self, name: str) -> None:
+        if self._waiting(name) is not None:
+            self._to_check[name] = None
+
+    def _waiting(self, name: str) -> Run | None:
+        state = self._replica.state
+        run = state.runs.get(name)
+        if run is None or not run.awaits_needs or run.state is not RunState.PENDING:
+            return None
+        return None if state.jobs[run.job].deleted else run
+
+    def _follow_upstream(self, judge: Judge) -> Iterator[None]:
+        changed, self._changed = self._changed, {}
+        for name in changed:
+            for question, runs in list(self._groups.get(name, {}).items()):
+                answer = judge.answer(question)
+                if not answer.gaps or answer.is_final_failure:
+                    self._to_check.update(dict.fromkeys(runs))
+                yield
+
+    def _follow_timeouts(self) -> Iterator[None]:
+        now_ms = self._replica.clock.now_ms()
+        while self._timeouts and self._timeouts[0][0] <= now_ms:
+            time_ms, name = heapq.heappop(self._timeouts)
+            if name in self._parked and self._parked[name][0] == time_ms:
+                self._to_check[name] = None
+            yield
+        if len(self._timeouts) > 2 * len(self._parked) + STEP_RUNS:
+            self._timeouts = []
+            for name, (time_ms, _) in list(self._parked.items()):
+                heapq.heappush(self._timeouts, (time_ms, name))
+                yield
+
+    def _check_runs(self, judge: Judge, step: _Step) -> Iterator[None]:
+        state = self._replica.state
+        for name in list(self._to_check):
+            if len(step.runs) >= STEP_RUNS or len(step.released) >= STEP_GROUPS:
+                return
+            del self._to_check[name]
+            self._unpark(name)
+            if (run := self._waiting(name)) is not None:
+                step.runs.append(name)
+                answers, timeout_ms = judge.of_run(run), rules.timeout_ms(state, run)
+                failures = [answer for answer in answers if answer.is_final_failure]
+                if (gap := judge.first_cause(failures or answers)) is None:
+                    times = tuple(answer.times for answer in answers)
+                    step.released[state.index, times].append(name)
+                elif failures or timeout_ms <= self._replica.clock.now_ms():
+                    step.failed.append(FailUnmet(name, state.index, judge.describe(gap)))
+                else:
+                    step.runs.pop()
+                    self._park(name, timeout_ms, [each.question for each in answers if each.gaps])
+            yield
+
+    def _park(self, name: str, timeout_ms: int, questions: list[Question]) -> None:
+        self._parked[name] = timeout_ms, questions
+        heapq.heappush(self._timeouts, (timeout_ms, name))
+        for question in questions:
+            self._groups.setdefault(question.need.job, {}).setdefault(question, set()).add(name)
+
+    def _unpark(self, name: str) -> None:
+        _, questions = self._parked.pop(name, (0, []))
+        for question in questions:
+            groups = self._groups[question.need.job]
+            groups[question].discard(name)
+            if not groups[question]:
+                del groups[question]
+            if not groups:
+                del self._groups[question.need.job]
+
+
+class _Step:
+    """The decisions for one log entry."""
+
+    def __init__(self) -> None:
+        self.runs: list[str] = []
+        self.released: dict[tuple[int, tuple[NeededTimes, ...]], list[str]] = defaultdict(list)
+        self.failed: list[FailUnmet] = []
+
+    def commands(self) -> list[Command]:
+        releases = [ReleaseRuns(tuple(runs), *seen) for seen, runs in self.released.items()]
+        return [*releases, *self.failed]

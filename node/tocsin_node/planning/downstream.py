@@ -1,0 +1,140 @@
+"""Finds what depends, through `needs`, on times of a job that are run again."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from graphlib import TopologicalSorter
+
+from tocsin_node.core.model import SECOND_MS, Job, Need, OnExcluded, Run
+from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.rules import needs as rules
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import windows
+from tocsin_node.planning.needs import Judge
+from tocsin_node.schedule import Exclusion, exclusion_of
+
+JOBS_MAX = 100  # of one backfill with its downstream jobs
+RUNS_MAX = 20_000
+_SLACK_MS = 3 * 3_600_000  # an offset in days may differ from its length by a clock change
+
+
+class TooLarge(Exception):
+    pass
+
+
+@dataclass(slots=True)
+class Plan:
+    jobs: list[RerunJob] = field(default_factory=list)  # the backfilled job first
+    denied: list[str] = field(default_factory=list)  # need one of them, but may not be run
+
+
+def plan_rerun(
+    state: State, root: Job, times: list[int], may_run: Callable[[str], bool], plan: Plan
+) -> Iterator[None]:
+    """Fills in the plan, yielding between small steps. Raises TooLarge."""
+    jobs = _downstream_jobs(state, root, may_run, plan)
+    graph = {
+        name: [n.job for n in job.template.needs if n.job in jobs] for name, job in jobs.items()
+    }
+    calendars_by_job = {name: _skipping_calendars(state, job) for name, job in jobs.items()}
+    affected, total = {root.name: times}, len(times)
+    plan.jobs.append(RerunJob.of(root.name, root.uid, times))
+    for name in TopologicalSorter(graph).static_order():
+        if name == root.name:
+            continue
+        job, found = jobs[name], set[int]()
+        calendars = calendars_by_job[name]
+        for need in job.template.needs:
+            for time_ms in _affected(job, need, jobs.get(need.job), affected.get(need.job, [])):
+                if time_ms and not (calendars and calendars.excluded(time_ms // SECOND_MS)):
+                    found.add(time_ms)
+                if total + len(found) > RUNS_MAX:
+                    raise TooLarge(f"more than {RUNS_MAX} runs; backfill a shorter period")
+                yield
+        affected[name] = sorted(found)
+        # A run that still waits will see the new upstream results by itself.
+        for run in rules.waiting_runs(state, name):
+            if not run.origin.rerun and run.covers_count == 1:
+                found.discard(run.nominal_time_ms or 0)
+        if found:
+            total += len(found)
+            plan.jobs.append(RerunJob.of(name, job.uid, sorted(found)))
+    if total > RUNS_MAX:
+        raise TooLarge(f"more than {RUNS_MAX} runs; backfill a shorter period")
+
+
+def _downstream_jobs(
+    state: State, root: Job, may_run: Callable[[str], bool], plan: Plan
+) -> dict[str, Job]:
+    jobs, queue, denied = {root.name: root}, [root.name], set[str]()
+    while queue:
+        for name in sorted(state.needed_by.get(queue.pop(), ())):
+            if not may_run(name):
+                denied.add(name)
+            elif name not in jobs and (job := state.job(name)) is not None:
+                if len(jobs) == JOBS_MAX:
+                    raise TooLarge(f"more than {JOBS_MAX} jobs; backfill them separately")
+                jobs[name] = job
+                queue.append(name)
+    plan.denied = sorted(denied)
+    return jobs
+
+
+def _affected(job: Job, need: Need, upstream: Job | None, times: list[int]) -> Iterator[int]:
+    """The past times of a job that need one of these upstream times; 0 for each that does not."""
+    if upstream is None or not times:
+        return
+    spec, table = job.template, windows.timetable(job)
+    # The last time stays the newest one until the upstream's next, and is in one more window.
+    next_ms = windows.timetable(upstream).next_after(times[-1]) or job.mark_time_ms + need.offset_ms
+    slack_ms = _SLACK_MS if need.offset_ms else 0
+    end_ms = table.next_after(next_ms - need.offset_ms + slack_ms) or job.mark_time_ms
+    start_ms = times[0] - need.offset_ms - slack_ms - 1
+    previous_ms = windows.planned_before(job, start_ms)
+    for number, time_ms in enumerate(table.between(start_ms, min(end_ms, job.mark_time_ms))):
+        if number > 50 * RUNS_MAX:
+            raise TooLarge(f"{job.name} has too many times in the period; backfill a shorter one")
+        after_ms, until_ms = windows.window(spec, need, previous_ms, time_ms)
+        at = bisect_right(times, until_ms)
+        is_needed = at > 0 and (
+            times[at - 1] > after_ms or times[at - 1] == windows.planned_before(upstream, until_ms)
+        )
+        yield time_ms if is_needed else 0
+        previous_ms = time_ms
+
+
+def _skipping_calendars(state: State, job: Job) -> Exclusion | None:
+    spec = job.template
+    if not spec.exclusions or spec.on_excluded is not OnExcluded.SKIP:
+        return None
+    return exclusion_of(state.calendars_of(spec))
+
+
+def unmet_because_of(
+    state: State, runs: Iterable[Run], may_run: Callable[[str], bool]
+) -> Iterator[str]:
+    """The runs that failed for their needs and need these runs, directly or not; "" is a pause."""
+    judge, queue, seen = Judge(state), list(runs), set[str]()
+    while queue:
+        cause = queue.pop(0)
+        for job in filter(may_run, sorted(state.needed_by.get(cause.job, ()))):
+            for name in list(state.failed.get(job, ())):
+                run = state.runs.get(name)
+                if run is not None and name not in seen and _needs(judge, run, cause):
+                    seen.add(name)
+                    queue.append(run)
+                    yield name
+                yield ""
+
+
+def _needs(judge: Judge, run: Run, cause: Run) -> bool:
+    if not rules.unmet_cause(run) or cause.covers_to_ms is None or cause.covers_from_ms is None:
+        return False
+    return any(
+        answer.times.job == cause.job
+        and answer.times.after_ms < cause.covers_to_ms
+        and cause.covers_from_ms <= answer.times.until_ms
+        for answer in judge.of_run(run)
+    )

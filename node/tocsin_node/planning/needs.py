@@ -1,0 +1,342 @@
+"""Decides whether the needs of a run are met, and explains what it waits for.
+
+It reads the upstream job's ledger range by range, so a window of a million times that all succeeded
+costs as little as one. Only times with a result of their own are looked at one by one.
+"""
+
+from __future__ import annotations
+
+import enum
+from bisect import bisect_right
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import chain, islice
+from typing import NamedTuple
+
+from tocsin_node.core.command import NeededTimes
+from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
+    SECOND_MS,
+    Job,
+    Need,
+    OnExcluded,
+    Outcome,
+    Range,
+    Run,
+    RunState,
+    utc_text,
+)
+from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.rules import reruns
+from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.store.results import ResultReader
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import windows
+from tocsin_node.schedule import exclusion_of
+
+COUNTED_MAX = 2_000  # times of a window, for "23 of 24 done"
+EXCLUDED_MAX = 2_000  # times of a skipped range that are tested against the calendars
+
+
+class Why(enum.IntEnum):
+    """Why a time is not met. A run is explained by its lowest value."""
+
+    FAILED = enum.auto()
+    CANCELLED = enum.auto()
+    DELETED = enum.auto()
+    UNSCHEDULED = enum.auto()
+    UNKNOWN = enum.auto()
+    SKIPPED = enum.auto()
+    PAUSED = enum.auto()
+    UNFINISHED = enum.auto()
+    NOT_DUE = enum.auto()
+
+
+_OF_STATE = {RunState.FAILED: Why.FAILED, RunState.CANCELLED: Why.CANCELLED}
+_SKIPPED_FOR = {
+    "overlap": "was skipped for overlap",
+    "pause": "was skipped during a pause",
+    "deadline": "missed its start deadline",
+    "misfire": "was missed",
+}
+
+
+class Question(NamedTuple):
+    """One need of a run. Runs with equal questions get the same answer."""
+
+    need: Need
+    after_ms: int
+    until_ms: int
+    rerun: int  # see `Origin.rerun`
+    replaced: bool  # the upstream job was deleted and created again while the run waited
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """An upstream time that is not met. Further times of its range may be alike."""
+
+    why: Why
+    job: str
+    time_ms: int = 0
+    reason: str = ""  # in the ledger
+    last_ms: int = 0  # of the times that are alike; 0 if it stands alone
+
+    @property
+    def needs_repair(self) -> bool:
+        return self.why < Why.UNFINISHED
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    question: Question
+    times: NeededTimes  # the window, or the newest earlier time
+    gaps: list[Gap]
+
+    @property
+    def is_final_failure(self) -> bool:
+        failed = (Why.FAILED, Why.CANCELLED)
+        return self.question.need.fail_fast and any(gap.why in failed for gap in self.gaps)
+
+
+def questions(state: State, run: Run) -> list[Question]:
+    """What a run waits for. It follows its job's current needs, so that an edit can release it."""
+    job = state.jobs[run.job]
+    after_ms = run.stage.released_to_ms or windows.previous_ms(state, job, run.covers_from_ms or 0)
+    found = []
+    for need in job.template.needs:
+        upstream = state.job(need.job)
+        replaced = (
+            upstream is not None
+            and upstream.uid > run.create_index
+            and any(old.job == need.job for old in run.template.needs)
+        )
+        window = windows.window(job.template, need, after_ms, run.covers_to_ms or 0)
+        found.append(Question(need, *window, run.origin.rerun, replaced))
+    return found
+
+
+class Judge:
+    """Answers questions about one state, and caches them until its log index changes."""
+
+    def __init__(self, state: State) -> None:
+        self._state, self._index = state, state.index
+        self._upstream: dict[str, _Upstream] = {}
+        self._answers: dict[Question, Answer] = {}
+
+    def of_run(self, run: Run) -> list[Answer]:
+        return [self.answer(question) for question in questions(self._state, run)]
+
+    def answer(self, question: Question) -> Answer:
+        if self._index != self._state.index:
+            self._index, self._upstream, self._answers = self._state.index, {}, {}
+        if (answer := self._answers.get(question)) is None:
+            answer = self._answers[question] = self._answer(question)
+        return answer
+
+    def _answer(self, question: Question) -> Answer:
+        name = question.need.job
+        job = self._state.job(name)
+        if job is None or not job.template.schedules:
+            gap = Gap(Why.DELETED if job is None else Why.UNSCHEDULED, name)
+            return Answer(question, NeededTimes(name, question.after_ms, question.until_ms), [gap])
+        if name not in self._upstream:
+            self._upstream[name] = _Upstream(self._state, job)
+        return self._upstream[name].answer(question)
+
+    def first_cause(self, answers: list[Answer]) -> Gap | None:
+        gaps = chain.from_iterable(answer.gaps for answer in answers)
+        return min(gaps, key=lambda gap: (gap.why, gap.time_ms, gap.job), default=None)
+
+    def describe(self, gap: Gap) -> str:
+        at = f"{gap.job} at {_time_text(gap.time_ms)}"
+        return {
+            Why.FAILED: f"{at} failed",
+            Why.CANCELLED: f"{at} was cancelled",
+            Why.DELETED: f"{gap.job} was deleted",
+            Why.UNSCHEDULED: f"{gap.job} no longer has a schedule",
+            Why.UNKNOWN: f"the result of {at} is no longer known",
+            Why.SKIPPED: f"{at} {_SKIPPED_FOR.get(gap.reason, 'was skipped')}",
+            Why.PAUSED: f"{at} has not run, because that job is paused",
+            Why.UNFINISHED: f"{at} has not finished",
+            Why.NOT_DUE: f"{at} is not due yet",
+        }[gap.why]
+
+    def repair(self, gap: Gap, run: Run) -> str:
+        """The command that closes a gap; "" if waiting will."""
+        first, last = _time_text(gap.time_ms), _time_text(gap.last_ms or gap.time_ms)
+        backfill = f"tocsin job backfill {gap.job} --from {first} --to {last}"
+        override = f"tocsin run retry {run.name} --ignore-needs"
+        if gap.why in (Why.FAILED, Why.CANCELLED):
+            if name := self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun):
+                return f"tocsin run retry {name}"
+            return f"{backfill} --again" + (" --downstream" if run.origin.rerun else "")
+        return {
+            Why.DELETED: override,
+            Why.UNSCHEDULED: override,
+            Why.UNKNOWN: override,
+            Why.SKIPPED: backfill,
+            Why.PAUSED: f"tocsin job resume {gap.job}",
+        }.get(gap.why, "")
+
+    def explain(self, run: Run) -> str:
+        answers = self.of_run(run)
+        if (gap := self.first_cause(answers)) is None:
+            return "its needs are met, and it is about to be released"
+        text = self.describe(gap)
+        if repair := self.repair(gap, run):
+            text += f"; run: {repair}"
+        counts = [
+            self._upstream[answer.times.job].progress(answer)
+            for answer in answers
+            if answer.times.job in self._upstream
+        ]
+        done, total = sum(each[0] for each in counts), sum(each[1] for each in counts)
+        is_exact = len(counts) == len(answers) and all(each[1] < COUNTED_MAX for each in counts)
+        progress = f"{done} of {total} done; " if is_exact and total else ""
+        return f"waits for its needs: {progress}{text}"
+
+
+class _Upstream:
+    """What is known of one needed job."""
+
+    def __init__(self, state: State, job: Job) -> None:
+        self._state, self._job = state, job
+        self._reader, self._ledger = ResultReader(state, job), state.ledger[job.name]
+        self._runs = [
+            run
+            for run in map(state.runs.__getitem__, state.runs_by_job.get(job.name, ()))
+            if run.stage.state is not RunState.SUCCEEDED and run.origin.cause in SCHEDULED_CAUSES
+        ]
+        stored = state.retention.results.get(job.name)
+        # The times whose result may differ from that of their neighbours.
+        own = {run.nominal_time_ms or 0 for run in self._runs}
+        self._special = sorted(own.union(stored.times() if stored else ()))
+
+    def answer(self, question: Question) -> Answer:
+        job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
+        rerun = self._state.reruns.get(question.rerun)
+        if question.rerun and rerun is None:
+            gap = Gap(Why.UNKNOWN, job.name, windows.planned_before(job, until_ms) or until_ms)
+            return Answer(question, NeededTimes(job.name, after_ms, until_ms), [gap])
+        part = None if rerun is None else rerun.of_job(job.name)
+        if part is not None and part.uid != job.uid:
+            part = None
+        newest_ms = self._newest_ms(until_ms, part)
+        if newest_ms is not None and newest_ms <= after_ms:
+            after_ms = newest_ms - 1
+        gaps = list(self._gaps(question, after_ms, part))
+        return Answer(question, NeededTimes(job.name, after_ms, until_ms), gaps)
+
+    def _newest_ms(self, until_ms: int, part: RerunJob | None) -> int | None:
+        job = self._job
+        if job.next_time_ms is not None and job.next_time_ms <= until_ms:
+            return windows.timetable(job).latest_at_or_before(until_ms, job.next_time_ms - 1)
+        newest_ms = windows.decided_before(self._state, job, until_ms)
+        newest_ms = newest_ms or windows.planned_before(job, min(until_ms, self._ledger.floor_ms))
+        if part is not None and (at := part.place_after(until_ms)):
+            return max(newest_ms or 0, part.time_at(at - 1))
+        return newest_ms
+
+    def _gaps(self, question: Question, after_ms: int, part: RerunJob | None) -> Iterator[Gap]:
+        job, until_ms = self._job, question.until_ms
+        results = self._own_results(question, after_ms, part)
+        for time_ms, result in results.items():
+            if result is not RunState.SUCCEEDED:
+                yield Gap(_OF_STATE.get(result, Why.UNFINISHED), job.name, time_ms)
+        for first_ms, last_ms, kept in self._stretches(question, after_ms):
+            time_ms = next((t for t in self._times(first_ms, last_ms, kept) if t not in results), 0)
+            if time_ms and (why := self._why(time_ms, kept, question.need)) is not None:
+                spec = self._state.definition(job.name, kept.version) if kept else None
+                end_ms = windows.timetable(job, spec).latest_at_or_before(last_ms, time_ms - 1)
+                yield Gap(why, job.name, time_ms, kept.reason if kept else "", end_ms or time_ms)
+        if job.next_time_ms is not None and job.next_time_ms <= until_ms:
+            table = windows.timetable(job)
+            time_ms = table.next_after(max(after_ms, job.next_time_ms - 1)) or job.next_time_ms
+            yield Gap(Why.PAUSED if job.paused else Why.NOT_DUE, job.name, time_ms, "", until_ms)
+
+    def _own_results(
+        self, question: Question, after_ms: int, part: RerunJob | None
+    ) -> dict[int, RunState]:
+        """The times of a window that have a result apart from their range."""
+        start, end = (bisect_right(self._special, ms) for ms in (after_ms, question.until_ms))
+        results = {
+            time_ms: result
+            for time_ms in self._special[start:end]
+            if (result := self._reader.at(time_ms)) is not None
+        }
+        if part is not None:
+            results.update(part.between(after_ms, question.until_ms))
+            for run in reruns.unfinished(self._state, question.rerun, self._job.name):
+                if after_ms < (time_ms := run.nominal_time_ms or 0) <= question.until_ms:
+                    results[time_ms] = run.state  # it may have been retried
+        return results
+
+    def _stretches(
+        self, question: Question, after_ms: int
+    ) -> Iterator[tuple[int, int, Range | None]]:
+        """The decided parts of a window, both ends inclusive. The ledger has forgotten a None."""
+        ledger, until_ms = self._ledger, question.until_ms
+        first_ms = after_ms if question.replaced else max(after_ms, self._job.anchor_time_ms)
+        if first_ms < (last_ms := min(ledger.floor_ms, until_ms)):
+            yield first_ms + 1, last_ms, None
+        ranges = ledger.ranges
+        for kept in ranges[bisect_right(ranges, after_ms, key=lambda each: each.to_ms) :]:
+            if kept.from_ms > until_ms:
+                return
+            if kept.reason != EXCLUDED:
+                yield max(after_ms + 1, kept.from_ms), min(until_ms, kept.to_ms), kept
+
+    def _times(self, first_ms: int, last_ms: int, kept: Range | None) -> Iterator[int]:
+        """The required times of a stretch. A pause also skips those that a calendar excludes."""
+        state, job = self._state, self._job
+        spec = job.template if kept is None else state.definition(job.name, kept.version)
+        times = windows.timetable(job, spec).between(first_ms - 1, last_ms)
+        has_run = kept is not None and kept.outcome in (Outcome.RUN, Outcome.COALESCED)
+        if has_run or not spec.exclusions or spec.on_excluded is not OnExcluded.SKIP:
+            return times
+        exclusion = exclusion_of(state.calendars_of(spec))
+        tested = (
+            ms for ms in islice(times, EXCLUDED_MAX) if not exclusion.excluded(ms // SECOND_MS)
+        )
+        return chain(tested, times)
+
+    def _why(self, time_ms: int, kept: Range | None, need: Need) -> Why | None:
+        if kept is None:
+            return Why.UNKNOWN
+        if kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
+            return None if need.ignore_skipped else Why.SKIPPED
+        result = self._reader.at(time_ms)
+        if result is None:
+            return Why.UNKNOWN
+        return None if result is RunState.SUCCEEDED else _OF_STATE.get(result, Why.UNFINISHED)
+
+    def to_retry(self, time_ms: int, rerun: int) -> str:
+        """The run whose retry would repair a time, if it is still stored."""
+        runs = [
+            r for r in self._runs if (r.covers_from_ms or 0) <= time_ms <= (r.covers_to_ms or 0)
+        ]
+        best = max(runs, key=lambda run: (run.origin.rerun == rerun, run.end_index), default=None)
+        return "" if best is None else best.name
+
+    def progress(self, answer: Answer) -> tuple[int, int]:
+        """How many times of a window are met, and how many it has, up to `COUNTED_MAX`."""
+        question, after_ms, job = answer.question, answer.times.after_ms, self._job
+        rerun = self._state.reruns.get(question.rerun)
+        results = self._own_results(question, after_ms, rerun.of_job(job.name) if rerun else None)
+        times = chain(
+            results, *(self._times(*each) for each in self._stretches(question, after_ms))
+        )
+        if job.next_time_ms is not None:
+            start_ms = max(after_ms, job.next_time_ms - 1)
+            times = chain(times, windows.timetable(job).between(start_ms, question.until_ms))
+        every = set(islice(times, COUNTED_MAX + len(results)))
+        unmet = {gap.time_ms for gap in answer.gaps}
+        for gap in (gap for gap in answer.gaps if gap.last_ms):
+            unmet.update(
+                ms for ms in every if gap.time_ms <= ms <= gap.last_ms and ms not in results
+            )
+        return len(every - unmet), len(every)
+
+
+def _time_text(time_ms: int) -> str:
+    return utc_text(time_ms).replace(".000Z", "Z")

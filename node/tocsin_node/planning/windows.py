@@ -1,0 +1,86 @@
+"""Which upstream times a run needs, from the schedules alone. All windows are (after, until]."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from datetime import timedelta
+
+from tocsin_node.core.model import DAY_MS, SECOND_MS, Job, JobSpec, Need, Range
+from tocsin_node.core.store.state import State
+from tocsin_node.schedule import Timetable, load_zone
+
+EARLIEST_MS = 0
+LOOK_BACK_MS = 9 * 366 * DAY_MS  # the longest gap of a cron expression, between two leap days
+
+
+def timetable(job: Job, spec: JobSpec | None = None) -> Timetable:
+    return Timetable.build((spec or job.template).schedules, anchor_time_ms=job.anchor_time_ms)
+
+
+def shifted_ms(spec: JobSpec, need: Need, time_ms: int) -> int:
+    """An end of a job's window, moved by the need's offset.
+
+    Whole days are calendar days in the zone of the job's first schedule. With 24 hours, a daily job
+    would be paired with the wrong day whenever the clocks change.
+    """
+    if not need.offset_ms or need.offset_ms % DAY_MS or not spec.schedules:
+        return time_ms + need.offset_ms
+    zone = load_zone(spec.schedules[0].time_zone, spec.schedules[0].rules)
+    local = zone.local(time_ms // SECOND_MS) + timedelta(milliseconds=need.offset_ms)
+    return int(local.timestamp()) * SECOND_MS
+
+
+def planned_before(job: Job, until_ms: int) -> int | None:
+    """The newest time up to an instant by a job's current schedules, also before its creation."""
+    return timetable(job).latest_at_or_before(until_ms, max(EARLIEST_MS, until_ms - LOOK_BACK_MS))
+
+
+def decided_before(state: State, job: Job, until_ms: int) -> int | None:
+    """The newest time up to an instant in a job's ledger, under the version that decided it."""
+    ledger = state.ledger[job.name]
+    if not ledger.count:
+        return None
+    if ledger.to_ms <= until_ms:
+        return ledger.to_ms
+    if (kept := ledger.range_at(until_ms)) is not None:
+        return range_timetable(state, job, kept).latest_at_or_before(until_ms, kept.from_ms - 1)
+    at = bisect_left(ledger.older, until_ms, key=lambda older: older.to_ms)
+    return ledger.older[at - 1].to_ms if at else None
+
+
+def range_timetable(state: State, job: Job, kept: Range) -> Timetable:
+    return timetable(job, state.definition(job.name, kept.version))
+
+
+def previous_ms(state: State, job: Job, time_ms: int) -> int | None:
+    """Where the window of a nominal time begins: the job's time before it."""
+    return decided_before(state, job, time_ms - 1) or planned_before(job, time_ms - 1)
+
+
+def window(spec: JobSpec, need: Need, after_ms: int | None, time_ms: int) -> tuple[int, int]:
+    """The window of a need. It is empty if only the newest upstream time is needed."""
+    until_ms = shifted_ms(spec, need, time_ms)
+    if after_ms is None or need.only_last:
+        return until_ms, until_ms
+    return min(shifted_ms(spec, need, after_ms), until_ms), until_ms
+
+
+def planned_pair(
+    job: Job, need: Need, upstream: Job, time_ms: int, most: int
+) -> tuple[int, int, int] | None:
+    """The first and last upstream time that a time needs by the current schedules, and their count.
+
+    The count stops at `most`.
+    """
+    after_ms, until_ms = window(job.template, need, planned_before(job, time_ms - 1), time_ms)
+    last_ms = planned_before(upstream, until_ms)
+    if last_ms is None:
+        return None
+    if last_ms <= after_ms:
+        return last_ms, last_ms, 1
+    table = timetable(upstream)
+    return (
+        table.next_after(after_ms) or last_ms,
+        last_ms,
+        table.count_between(after_ms, until_ms, most)[0],
+    )
