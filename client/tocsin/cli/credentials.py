@@ -15,7 +15,7 @@ from tocsin.cli import _current, _output
 from tocsin.cli._files import READABLE_FILE, BadInput
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.token import show_changes
-from tocsin.errors import ApiError, Unavailable
+from tocsin.errors import ApiError, DeadlineExceeded, Unavailable
 
 
 @click.group()
@@ -77,7 +77,7 @@ def _refreshed(settings: Settings, path: Path, old: Credentials) -> Credentials:
     given = dict(resolve(settings.target, path)) if settings.target else None
     try:
         current = _ask(replace(old, endpoints=given or resolve(None, path)), settings.timeout_s)
-    except Unavailable as error:
+    except (Unavailable, DeadlineExceeded) as error:
         error.hint = f"{error.hint}; if the file's nodes were replaced, pass a current one with -e"
         raise
     if not current.ca:
@@ -88,7 +88,7 @@ def _refreshed(settings: Settings, path: Path, old: Credentials) -> Credentials:
     if new != old:
         try:
             _ask(new, settings.timeout_s)
-        except Unavailable:
+        except (Unavailable, DeadlineExceeded):
             # The advertised names may resolve only inside a container network.
             _output.note(f"warning: {path} keeps its addresses: the new ones cannot be reached")
             new = current.with_ca(old)

@@ -331,6 +331,7 @@ class Run(_message.Message):
     START_DEADLINE_TIME_FIELD_NUMBER: _builtins.int
     OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     UNCOUNTED_DRAINS_LEFT_FIELD_NUMBER: _builtins.int
+    AWAITS_NEEDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -382,6 +383,8 @@ class Run(_message.Message):
     """
     uncounted_drains_left: _builtins.int
     """How many more attempts a drain may stop without counting. See `Job.uncounted_drains`."""
+    awaits_needs: _builtins.bool
+    """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -462,10 +465,11 @@ class Run(_message.Message):
         start_deadline_time: _timestamp_pb2.Timestamp | None = ...,
         output_dropped: _builtins.bool = ...,
         uncounted_drains_left: _builtins.int = ...,
+        awaits_needs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -955,6 +959,8 @@ class RetryRunsRequest(_message.Message):
     FILTER_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     CURRENT_DEFINITION_FIELD_NUMBER: _builtins.int
+    IGNORE_NEEDS_FIELD_NUMBER: _builtins.int
+    DOWNSTREAM_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect. Optional with `validate_only`.
@@ -972,6 +978,14 @@ class RetryRunsRequest(_message.Message):
     """Run the job's current definition, and discard checkpoints saved under an older one. Default: the
     definition that each run was created with.
     """
+    ignore_needs: _builtins.bool
+    """Start without waiting for the job's `needs`. This also releases a named run that is waiting for
+    them. Default: a retried run waits again.
+    """
+    downstream: _builtins.bool
+    """Also retry the runs that failed as `upstream-unmet` and need the named ones, directly or not,
+    where the caller is an operator.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 run names. Leave empty to use `filter`."""
@@ -985,10 +999,12 @@ class RetryRunsRequest(_message.Message):
         filter: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
         current_definition: _builtins.bool = ...,
+        ignore_needs: _builtins.bool = ...,
+        downstream: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "filter", b"filter", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "downstream", b"downstream", "filter", b"filter", "ignore_needs", b"ignore_needs", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1003,6 +1019,7 @@ class RetryRunsResponse(_message.Message):
     CHANGED_COUNT_FIELD_NUMBER: _builtins.int
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     MATCHED_JOBS_FIELD_NUMBER: _builtins.int
+    DOWNSTREAM_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
@@ -1017,6 +1034,10 @@ class RetryRunsResponse(_message.Message):
     def matched_jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___MatchedJob]:
         """With `validate_only` and a filter, the 100 jobs with the most matching runs, most first."""
 
+    @_builtins.property
+    def downstream(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
+        """With `downstream`, the further runs that this try of the request retried."""
+
     def __init__(
         self,
         *,
@@ -1025,10 +1046,11 @@ class RetryRunsResponse(_message.Message):
         changed_count: _builtins.int = ...,
         in_progress: _builtins.bool = ...,
         matched_jobs: _abc.Iterable[Global___MatchedJob] | None = ...,
+        downstream: _abc.Iterable[Global___ItemResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_count", b"changed_count", "downstream", b"downstream", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
