@@ -3,13 +3,14 @@
 import asyncio
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
-from tocsin_node.service.stalls import diagnosis, service
+from tocsin_node.service.stalls import diagnosis, service, survey
 
 
 @pytest.fixture
@@ -157,3 +158,31 @@ async def test_the_survey_examines_only_jobs_that_may_be_stalled(cluster, monkey
     )
     (group,) = await client.list_stalls()
     assert examined == list(group.jobs) == ["a/j7"]
+
+
+async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatch):
+    class NotCopied(dict):
+        def __iter__(self):
+            raise AssertionError("copied in one step")
+
+        values = __iter__
+
+    client = cluster.client
+    await client.apply_jobs([Job(name=f"a/j{number}", handler="h") for number in range(9)])
+    for number in range(7):
+        await client.trigger(f"a/j{number}")
+    await client.pause_job("a/j0", hold=True)
+    await client.pause_job("a/j1", hold=True)
+    expected, suspects = await client.list_stalls(), survey.suspects
+
+    def guarded(state, *rest):
+        indexes = {
+            key: NotCopied(getattr(state, key)) for key in ("waiting", "run_indexes", "pauses")
+        }
+        return suspects(SimpleNamespace(dependants={}, needed_by={}, **indexes), *rest)
+
+    monkeypatch.setattr(survey, "COPY_MAX", 1, raising=False)
+    monkeypatch.setattr(survey, "NAMES_PER_STEP", 2, raising=False)
+    monkeypatch.setattr(survey, "suspects", guarded)
+    assert await client.list_stalls() == expected
+    assert [group.job_count for group in expected] == [7, 1, 1]

@@ -34,6 +34,7 @@ class Services:
             replica,
             slices,
             lambda *route: dispatcher.sessions.serving(*route) if dispatcher.started else None,
+            names=lambda: self.jobs.names(),  # noqa: PLW0108 - the job service is created next
         )
         self.jobs = JobService(
             replica,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import count
 
 from google.protobuf.message import Message
@@ -13,7 +14,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.rules.moves import is_outdated
 from tocsin_node.replica import Replica
-from tocsin_node.service._pages import Slices
+from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._sweeps import SLICE_RUNS
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
@@ -27,10 +28,13 @@ MOVES_MAX = 2_000  # runs per call
 
 
 class Stalls(ServiceBase):
-    def __init__(self, replica: Replica, slices: Slices, serving: Serving) -> None:
+    def __init__(
+        self, replica: Replica, slices: Slices, serving: Serving, names: Callable[[], SortedNames]
+    ) -> None:
         super().__init__(replica)
         self._slices = slices
         self._serving = serving
+        self._names = names
         self._scans = Scans(replica.clock)
         self.close = self._scans.close
 
@@ -51,7 +55,9 @@ class Stalls(ServiceBase):
         async def compute() -> Message:
             now_ms = self._replica.clock.now_ms()
             survey = Survey(self._replica.state, now_ms, self._serving, caller, namespace)
-            await self._slices.begin().run(survey.scan())
+            time_slice = self._slices.begin()
+            for _ in survey.scan(self._names()):  # one step may examine a thousand runs
+                await time_slice.pause_if_expired()
             return survey.response()
 
         key = namespace, caller.roles, request.stale_ok

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from heapq import nsmallest
+from itertools import islice
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.rules import limits
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
+from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.stalls import kinds
 from tocsin_node.service.stalls.diagnosis import Diagnosis, Serving
@@ -17,31 +19,67 @@ from tocsin_node.service.stalls.kinds import EXAMPLES, Stall
 
 GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # jobs with further causes are only counted
+COPY_MAX = 20_000  # entries of the state's indexes that one step may copy
+NAMES_PER_STEP = 200
+SHARDS = 256
 
 Group = job_pb2.ListStallsResponse.Group
 
 
-def suspects(state: State) -> Iterator[str | None]:
+class _Seen:
+    """A set of names in shards, because growing or freeing one large set takes too long."""
+
+    def __init__(self) -> None:
+        self._shards = [set[str]() for _ in range(SHARDS)]
+
+    def add(self, name: str) -> bool:
+        """Returns whether the name is new."""
+        shard = self._shards[(hash(name) >> 32) % SHARDS]  # a set uses the low bits itself
+        is_new = name not in shard
+        shard.add(name)
+        return is_new
+
+    def free(self) -> Iterator[None]:
+        for shard in self._shards:
+            shard.clear()
+            yield
+
+
+def _waiting_or_paused(state: State, names: SortedNames) -> Iterator[str | None]:
+    few = min(state.waiting, state.run_indexes, key=len)
+    if len(few) + len(state.pauses) <= COPY_MAX:
+        yield from list(state.pauses)
+        for own in list(few.values()):
+            yield own.name if own.pending or own.active else None
+        return
+    batch = names.after("", most=NAMES_PER_STEP)
+    while batch:
+        for name in batch:
+            runs = state.run_indexes.get(name)
+            if name in state.pauses or (runs is not None and (runs.pending or runs.active)):
+                yield name
+        yield None
+        batch = names.after(batch[-1], most=NAMES_PER_STEP)
+
+
+def suspects(state: State, names: SortedNames) -> Iterator[str | None]:
     """The jobs that have waiting runs, a hold or a broken upstream job.
 
     A job may be repeated. None lets the caller yield to the event loop.
     """
-    yield from list(state.pauses)
-    few_wait = len(state.waiting) < len(state.run_indexes)
-    for own in list((state.waiting if few_wait else state.run_indexes).values()):
-        yield own.name if own.pending or own.active else None
+    yield from _waiting_or_paused(state, names)
     for upstream in list(state.needed_by):
         yield from list(state.needed_by.get(upstream, ())) if not state.job(upstream) else [None]
-    seen = set[str]()
+    seen = _Seen()
     for upstream in list(state.dependants):
         stack = [upstream] if upstream in state.failed or state.job(upstream) is None else []
         while stack:
             for name in list(state.dependants.get(stack.pop(), ())):
-                if name not in seen:
-                    seen.add(name)
+                if seen.add(name):
                     stack.append(name)
                     yield name
         yield None
+    yield from seen.free()
 
 
 class Survey:
@@ -59,26 +97,33 @@ class Survey:
         self._response = job_pb2.ListStallsResponse()
         put_time(self._response.scan_time, now_ms)
 
-    def scan(self) -> Iterator[None]:
-        """Yields after each step; the state may change meanwhile."""
+    def scan(self, names: SortedNames) -> Iterator[None]:
+        """Yields after each step; the state may change meanwhile. `names` has every job."""
         yield from self._add_pauses()
-        done = set[str]()
-        for name in suspects(self._state):
-            if name is not None and name not in done and self._covers(name):
-                done.add(name)
+        done = _Seen()
+        for name in suspects(self._state, names):
+            if name is not None and self._covers(name) and done.add(name):
                 job = self._state.job(name)
                 stalls = self._diagnosis.of(job) if job is not None else []
                 self._response.job_count += bool(stalls)
                 for stall in stalls:
                     self._add(name, stall)
             yield
+        yield from done.free()
+        yield from self._add_largest_groups()
 
     def response(self) -> job_pb2.ListStallsResponse:
+        return self._response
+
+    def _add_largest_groups(self) -> Iterator[None]:
         def order(group: Group) -> tuple[int, int, str]:
             return -group.job_count, -group.stall.run_count, group.stall.message
 
-        self._response.groups.extend(nsmallest(GROUPS_SHOWN, self._groups.values(), key=order))
-        return self._response
+        largest, groups = list[Group](), iter(self._groups.values())
+        while part := list(islice(groups, 2 * GROUPS_SHOWN)):
+            largest = nsmallest(GROUPS_SHOWN, largest + part, key=order)
+            yield
+        self._response.groups.extend(largest)
 
     def _covers(self, name: str) -> bool:
         return self._namespace in ("", namespace_of(name)) and self._counts(name)
