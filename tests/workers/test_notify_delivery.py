@@ -331,6 +331,25 @@ async def test_a_storm_arrives_as_one_message_and_a_summary_despite_failures(sit
     ]
 
 
+async def test_a_summary_keeps_the_error_of_a_job_that_was_paused_for_it(site, store):
+    async with Cluster.embedded() as c:
+        worker, _ = failing_worker()
+        await c.serve(worker)
+        await c.serve(sender(destinations_dir=store(chat=json_url(site))))
+        await c.client.apply_job(subscription(summary=timedelta(minutes=5)))
+        once = RetryPolicy(max_attempts=1)
+        for name, most in ("team/first", 0), ("team/j", 1):
+            await c.client.apply_job(
+                Job(name=name, handler="report", retry_policy=once, pause_after_failures=most)
+            )
+            await c.client.trigger(name)
+            await c.advance("1s")
+        await c.advance("5m")
+    assert json.loads(site.requests[-1][3])["message"].splitlines()[-1] == (
+        "Job team/j was paused after repeated failures [2 events]: broken"
+    )
+
+
 async def test_a_node_that_stays_down_is_reported_once_over_a_change_of_leader(site, store):
     async def wait_two_minutes():
         for _ in range(6):  # the leader looks once in each step

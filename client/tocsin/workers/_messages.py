@@ -120,8 +120,12 @@ def _summary(summary: Event, room: int) -> str:
     for group in sorted(groups.values(), key=rank)[:SUMMARY_LINES_MAX]:
         newest = group[-1]
         line = _title(newest) + (f" [{len(group)} events]" if len(group) > 1 else "")
+        cause = newest
+        if newest.kind is EventKind.AUTO_PAUSED:  # its own message only repeats the title
+            failures = (each for each in reversed(group) if each.kind is EventKind.DEAD_LETTER)
+            cause = next(failures, newest)
         if error := _display.last_line(
-            newest.error_message or newest.error_kind, SUMMARY_ERROR_CHARS
+            cause.error_message or cause.error_kind, SUMMARY_ERROR_CHARS
         ):
             line += f": {_inert(error)}"
         room -= len(line) + 1
