@@ -44,6 +44,7 @@ def folder(tmp_path, monkeypatch):
         ("dependsOn", "did you mean after?"),
         ("schedule", "did you mean cron"),
         ("disabled", "tocsin job pause"),
+        ("jobs", "write a list of jobs at the top level"),
         ("comand", "did you mean command?"),
         ("owner", "did you mean labels?"),
     ],

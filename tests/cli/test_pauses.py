@@ -191,3 +191,21 @@ async def test_finish_within_reports_a_queued_run_once_and_stops_nothing(team):
 async def test_deadlines_and_brakes_are_validated(team, fields):
     with pytest.raises(InvalidArgument, match=next(iter(fields))):
         await team.create("a", **fields)
+
+
+async def test_explaining_a_job_without_a_schedule_points_to_its_newest_run(team):
+    await team.create("fetch")
+    await team.create("load", after=["fetch"])
+    assert "give a TIME or a RUN" in team.tocsin("job explain load", exit_code=2).stderr
+    await team.run("fetch")
+    team.tocsin("job pause load --hold")
+    await team.run("fetch")
+    advice = team.tocsin("job explain load", exit_code=2).stderr
+    command = advice.partition("for the newest run, use tocsin ")[2].partition("\n")[0]
+    explained = team.tocsin(command).stdout
+    assert "was created after run default/fetch/" in explained
+    assert "the run is PENDING: held" in explained
+
+
+async def test_a_duration_for_a_time_gets_the_right_spelling(team):
+    assert "+2h" in team.tocsin("job pause fetch --until 2h", exit_code=2).stderr

@@ -35,5 +35,6 @@ GUESSES = {
     **dict.fromkeys(("enabled", "disabled", "suspend"), _PAUSE),
     **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
     "schedule": "did you mean cron, every, at or schedules?",
+    "jobs": "write a list of jobs at the top level, each starting with `- job: NAME`",
     "namespace": "write the name as job: NAMESPACE/JOB",
 }

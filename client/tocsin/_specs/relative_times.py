@@ -49,6 +49,8 @@ def parse_time(text: str) -> datetime | RelativeTime:
         return RelativeTime(timedelta())
     if delay := re.fullmatch(r"(?i)(?:(?:now *)?\+|in )(.*)", text.strip()):
         return RelativeTime(parse_duration(delay[1]))
+    if re.fullmatch(r"(?:[0-9]+[smhd])+", text.strip()):
+        raise SpecError(f"{text!r} is not a time: for that long from now, write +{text.strip()}")
     rest, zone = split_zone(text)
     day, _, after_day = rest.lower().partition(" ")
     clock = iso_clock(after_day.removeprefix("at ") if day in _DAYS_AHEAD else rest)

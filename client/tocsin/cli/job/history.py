@@ -186,6 +186,7 @@ def explain(
                 if not ranges:
                     raise click.UsageError(
                         f"no occurrences recorded yet for {name}: give a TIME or a RUN"
+                        + _newest_run_advice(client, name, stale=stale)
                     )
                 time = ranges[-1].to_time
             found = client.explain(name, time, stale_ok=stale)
@@ -203,6 +204,13 @@ def explain(
         name=lambda story: story.run or shown_instant(story.time),
         empty="",
     )
+
+
+def _newest_run_advice(client: Client, name: str, *, stale: bool) -> str:
+    with contextlib.suppress(NotFound):
+        for run in client.list_runs(client.get_job(name, stale_ok=stale).name, stale_ok=stale):
+            return f"; for the newest run, use tocsin job explain {run.name}"
+    return ""
 
 
 def _recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -> datetime:
