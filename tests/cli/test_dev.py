@@ -133,6 +133,10 @@ def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
         assert output("pay/own") == "paid\n"
         assert saving(script, prints="loaded") == ["default/script", "pay/own"]
 
+        saving(script + "- {job: mail, handler: old}", prints="loaded")
+        client.trigger("mail", request_id="first")
+        saving(script + "- {job: mail, handler: new}", prints="1 run (manual-first) stranded")
+
         editor = json.loads(dev_folder.CREDENTIALS.read_text())
         editor["token"] = client.create_token("ann", ["editor:new"]).secret
         Path("editor.cred").write_text(json.dumps(editor))

@@ -203,3 +203,21 @@ def test_options_that_cannot_work_are_refused(client: Client, notify: Notify, fi
     payload = NotifyPayload(webhook=Webhook(url=URL)).to_json_bytes()
     with pytest.raises(InvalidArgument, match=f"notify.{field}"):
         client.create_job(Job(name="hook", handler="notify", payload=payload, notify=notify))
+
+
+def test_the_default_events_are_listed_in_full(tocsin: Tocsin) -> None:
+    made = tocsin("notification", "create", "ops", "--webhook", URL)
+    assert "dead_letter,recovered,overdue,auto_paused for" in made.stdout
+    assert "recovered, overdue, auto_paused" in tocsin("job", "get", "ops").stdout
+
+
+def test_an_update_names_stranded_notifications_and_moves_them(
+    tocsin: Tocsin, client: Client
+) -> None:
+    create = ("notification", "create", "ops", "--webhook", URL)
+    tocsin(*create, "--queue", "old")
+    run = client.trigger("ops", request_id="first")
+    for options in (["--dry-run"], []):
+        assert "1 run (manual-first) stranded" in tocsin(*create, "--update", *options).stderr
+    assert "moved 1 waiting run" in tocsin(*create, "--update", "--move-runs").stderr
+    assert client.get_run(run.name).queue == "notifications"

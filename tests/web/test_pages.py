@@ -4,6 +4,7 @@ import asyncio
 import html
 import json
 import re
+from datetime import timedelta
 
 import pytest
 
@@ -114,6 +115,23 @@ async def test_calendars_and_subscriptions_follow_roles(web):
             assert (word in text) is shown, (role, word)
         await text_of(web, "/calendars/blue/noon", status=403, token=token)
         assert "red/report" not in await text_of(web, "/runs?q=confidential", token=token)
+
+
+async def test_a_subscription_shows_its_options_and_why_it_is_blocked(web):
+    for name, notify in {
+        "red/chat": Notify(after_failures=3, summary=timedelta(minutes=5)),
+        "blue/alarms": Notify(["ALARM_RAISED"]),
+    }.items():
+        await web.client.apply_job(
+            Job(name=name, handler="chat", queue=name.partition("/")[0], notify=notify)
+        )
+    await web.client.trigger("red/chat")
+    text = await text_of(web, "/subscriptions")
+    assert "recovered, overdue, auto paused" in text
+    assert "Once per streak of 3, summary every 5m" in text
+    assert "no worker offers handler" in text
+    assert "The cluster" in text
+    assert "All of blue" not in text
 
 
 async def test_runs_are_listed_by_a_node_that_cannot_filter_deliveries(web, monkeypatch):

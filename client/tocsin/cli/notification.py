@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._display import summary
-from tocsin._specs.times import shown_duration, shown_instant
-from tocsin.cli import _complete, _output
+from tocsin._specs.subscription_words import event_names, option_words, watches_only_alarms
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._numbers import Whole
@@ -141,6 +142,7 @@ def notification() -> None:
     help="Queue that the notify worker serves.",
 )
 @click.option("--update", is_flag=True, help="Replace the subscription if it already exists.")
+@_stranded.move_option
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @global_options
 @pass_settings
@@ -161,11 +163,14 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     """
     wanted = _definition(name, options)
     dry_run: bool = options["dry_run"]
+    if options["move_runs"] and not options["update"]:
+        raise click.UsageError("--move-runs needs --update")
     with settings.client() as client:
         if options["update"]:
             applied = client.apply_job(wanted, validate_only=dry_run)
             stored = applied.job
             verb = "create" if applied.created else "update" if applied.changed else ""
+            _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
         else:
             stored = client.create_job(wanted, validate_only=dry_run)
             verb = "create"
@@ -395,18 +400,13 @@ def _subscription(client: Client, name: str) -> Job:
 
 def _events(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
-    notes = []
-    if job.notify.after_failures:
-        notes.append(f"once per streak of {job.notify.after_failures}")
-    if job.notify.summary:
-        notes.append(f"summary every {shown_duration(job.notify.summary)}")
-    kinds = ",".join(EventKind(kind).lower() for kind in job.notify.events)
-    return f"{kinds} ({', '.join(notes)})" if notes else kinds
+    kinds, options = ",".join(event_names(job.notify)), option_words(job.notify)
+    return f"{kinds} ({options})" if options else kinds
 
 
 def _watched(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
-    if set(job.notify.events) <= {EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED}:
+    if watches_only_alarms(job.notify):
         return "the cluster"
     return ",".join(job.notify.jobs) or f"{job.name.partition('/')[0]}/"
 

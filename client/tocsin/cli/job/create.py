@@ -13,7 +13,7 @@ from tocsin._specs.job_fields import (
     FIELDS,
 )
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._json import as_json
 from tocsin.cli._options import (
     Settings,
@@ -23,7 +23,6 @@ from tocsin.cli._options import (
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
-from tocsin.cli.job import _stalls
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._summary import (
     summary,
@@ -40,7 +39,7 @@ from tocsin.types import (
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
-@_stalls.move_option
+@_stranded.move_option
 @global_options
 @pass_settings
 @usage_errors()
@@ -73,7 +72,7 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
-            _stalls.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
+            _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
             verb = "create" if applied.created else "update" if applied.changed else ""
         else:
             stored = client.create_job(definition, validate_only=dry_run)

@@ -25,7 +25,7 @@ from tocsin._specs.job_documents import (
 from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._files import BadInput, list_files, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
@@ -39,7 +39,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
-from tocsin.cli.job import _prune, _stalls
+from tocsin.cli.job import _prune
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
@@ -90,7 +90,7 @@ def files_option(function: Function) -> Function:
     metavar="KEY=VALUE",
     help="Prune only jobs with this label.  [repeatable]",
 )
-@_stalls.move_option
+@_stranded.move_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
@@ -155,7 +155,7 @@ def apply(
             note_schedules(client, (document.job for document, result in pairs if result.changed))
             accepted = {result.name for result in results if result.ok}
             edits = [each for each in edits if each.job.name in accepted]
-            _stalls.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
+            _stranded.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
     deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
@@ -221,7 +221,7 @@ def diff(
             if isinstance(answer, Applied) and (answer.changed or answer.created)
         ]
         edits = [each for each in answers if isinstance(each, Applied)]
-        _stalls.note_stranded(client, edits, move=False, dry_run=True)
+        _stranded.note_stranded(client, edits, move=False, dry_run=True)
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,

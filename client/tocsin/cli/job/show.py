@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output
@@ -206,7 +207,7 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
     """What is said of a subscription."""
     if job.notify is None:
         return []
-    events = ", ".join(kind.lower() for kind in job.notify.events)
+    events = ", ".join(event_names(job.notify))
     fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or "its namespace")]
     if job.notify.after_failures:
         fields.append(("after failures", f"{job.notify.after_failures} in a row, once per streak"))

@@ -12,9 +12,8 @@ import click
 
 from tocsin._loading import load_worker
 from tocsin._specs.job_words import dumped
-from tocsin.cli import _output
+from tocsin.cli import _output, _stranded
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.job import _stalls
 from tocsin.errors import SyncError
 
 if TYPE_CHECKING:
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
 @click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
-@_stalls.move_option
+@_stranded.move_option
 @global_options
 @pass_settings
 def sync(

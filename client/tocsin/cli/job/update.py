@@ -16,13 +16,12 @@ from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_patch import Patch
 from tocsin._specs.job_words import dumped
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._files import BadInput
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
-from tocsin.cli.job import _stalls
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
     metavar="OPTION[.NAME]",
     help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
 )
-@_stalls.move_option
+@_stranded.move_option
 @click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
 @global_options
 @pass_settings
@@ -77,7 +76,7 @@ def update(
 
 @click.command(short_help="Edit a job in your editor.")
 @click.argument("name", shell_complete=_complete.jobs)
-@_stalls.move_option
+@_stranded.move_option
 @global_options
 @pass_settings
 def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
@@ -134,4 +133,4 @@ def _store(
 
     _output.show_object(settings, lambda: as_json(applied.job), name=old.name, text=show)
     note_schedules(client, [applied.job])
-    _stalls.note_stranded(client, [applied], move=move, dry_run=dry_run)
+    _stranded.note_stranded(client, [applied], move=move, dry_run=dry_run)

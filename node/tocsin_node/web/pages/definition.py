@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from tocsin._convert.job import from_job
 from tocsin._specs.job_words import NOTHING, words_of
+from tocsin._specs.subscription_words import event_names
 from tocsin.v1 import job_pb2
 from tocsin.workers import http_payload, notify_payload
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
@@ -70,7 +71,7 @@ def definition_of(job: job_pb2.Job, config: Config | None) -> Definition:
 def events_of(subscription: job_pb2.Job) -> str:
     notify = from_job(subscription).notify
     assert notify is not None
-    return ", ".join(kind.lower().replace("_", " ") for kind in notify.events).capitalize()
+    return ", ".join(event_names(notify)).replace("_", " ").capitalize()
 
 
 def target_of(subscription: job_pb2.Job) -> str:

@@ -1,0 +1,34 @@
+"""Describes what a subscription receives, for the CLI and the dashboard."""
+
+from __future__ import annotations
+
+from tocsin._specs.times import shown_duration
+from tocsin.types import EventKind, Notify
+
+# A subscription that names no events stores the first set, and also receives the second.
+_STORED_BY_DEFAULT = {
+    EventKind.ALERT_CLEARED,
+    EventKind.ALERT_RAISED,
+    EventKind.DEAD_LETTER,
+    EventKind.RECOVERED,
+}
+_IMPLIED = (EventKind.OVERDUE, EventKind.AUTO_PAUSED)
+
+
+def event_names(notify: Notify) -> list[str]:
+    implied = _IMPLIED if set(notify.events) == _STORED_BY_DEFAULT else ()
+    return [kind.lower() for kind in (*notify.events, *implied)]
+
+
+def option_words(notify: Notify) -> str:
+    """The options that reduce the number of messages, or "" if there are none."""
+    words = []
+    if notify.after_failures:
+        words.append(f"once per streak of {notify.after_failures}")
+    if notify.summary:
+        words.append(f"summary every {shown_duration(notify.summary)}")
+    return ", ".join(words)
+
+
+def watches_only_alarms(notify: Notify) -> bool:
+    return set(notify.events) <= {EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED}
