@@ -33,3 +33,48 @@ def test_a_need_is_written_as_it_is_read(text, need):
 def test_a_wrong_need_says_what_is_expected(text, message):
     with pytest.raises(SpecError, match=message):
         NEED.parse(text)
+
+
+FILE = """\
+job: team/report
+cron: 0 0 * * *
+handler: work
+needs:
+  - ingest
+  - {job: rates, only: last, offset: -1d}
+needs_timeout: 2h
+---
+job: team/ingest
+cron: 0 * * * *
+handler: work
+---
+job: team/rates
+cron: 0 0 * * *
+handler: work
+"""
+
+
+async def test_a_file_is_applied_in_order_and_its_export_changes_nothing(team):
+    team.tocsin("job apply -f - --dry-run", FILE)
+    team.tocsin("job apply -f -", FILE)
+    job = await team.client.get_job("team/report")
+    rates = Need("team/rates", only="last", offset=timedelta(days=-1))
+    assert (job.needs, job.needs_timeout) == ((Need("team/ingest"), rates), timedelta(hours=2))
+    team.tocsin("job diff -f -", FILE)
+    team.tocsin("job diff -f -", team.tocsin("job export team/report").stdout)
+    assert "team/rates:only=last,offset=-1d" in team.tocsin("job get team/report").stdout
+    pairs = team.tocsin("job preview team/report -n 1").stdout
+    assert "team/ingest from 2027-01-01 01:00:00Z to 2027-01-02 00:00:00Z" in pairs
+    assert "team/rates at 2027-01-01 00:00:00Z" in pairs
+
+
+async def test_needs_are_added_to_a_job_backfilled_and_removed(team):
+    for name in ("a", "b"):
+        team.tocsin(f"job create {name} --cron @daily --handler work")
+    team.tocsin("job update b --needs a")
+    plan = team.tocsin("job backfill a --from 2026-12-30 --again --downstream").stderr
+    assert "plan: default/b: 3 occurrences, 2026-12-30 00:00:00Z to 2027-01-01 00:00:00Z" in plan
+    await team.cluster.advance(5)
+    assert sorted(team.started) == ["a"] * 3 + ["b"] * 3
+    team.tocsin("job update b --unset needs")
+    assert not (await team.client.get_job("b")).needs
