@@ -1,0 +1,33 @@
+"""Needs across teams."""
+
+from tocsin import Cron, Job
+
+DAILY = {"schedules": [{"cron": "@daily"}]}
+
+
+async def test_needing_another_teams_job_takes_viewer_and_reruns_nothing_of_it(teams):
+    await teams.admin.create_job(
+        Job(name="blue/up", handler="h", queue="blue", schedules=[Cron("@daily")])
+    )
+    needs = [{"job": "blue/up"}]
+    red = await teams.user("editor:red")
+    job = {"name": "red/down", "handler": "h", "queue": "red", "needs": needs, **DAILY}
+    assert (await red.error("CreateJob", job=job)).reason == "PERMISSION_DENIED"
+    await (await teams.user("editor:red", "viewer:blue")).call("CreateJob", job=job)
+
+    async def plan(*roles):
+        user = await teams.user("operator:blue", *roles)
+        found = await user.call(
+            "BackfillJob",
+            name="blue/up",
+            from_time={"seconds": 1_700_000_000},
+            to_time={"seconds": 1_700_100_000},
+            again=True,
+            downstream=True,
+            validate_only=True,
+        )
+        return [each.job for each in found.backfill.downstream], list(found.backfill.left_out)
+
+    assert await plan() == ([], [])
+    assert await plan("viewer:red") == ([], ["red/down"])
+    assert await plan("operator:red") == (["red/down"], [])
