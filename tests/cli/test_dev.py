@@ -136,6 +136,11 @@ def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
         saving(script + "- {job: mail, handler: old}", prints="loaded")
         client.trigger("mail", request_id="first")
         saving(script + "- {job: mail, handler: new}", prints="1 run (manual-first) stranded")
+        follower = "- {job: next, after: mail, command: date}\n"
+        saving(script + follower + "- {job: mail, command: date}", prints="created default/next")
+        saving(script + follower + "- {job: post, command: date}", prints="created default/post")
+        saving(script, prints="deleted default/post")
+        assert "default/next: upstream job default/mail was deleted" in Path("log").read_text()
 
         editor = json.loads(dev_folder.CREDENTIALS.read_text())
         editor["token"] = client.create_token("ann", ["editor:new"]).secret

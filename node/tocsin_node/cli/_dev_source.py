@@ -84,22 +84,22 @@ class Source:
                 _output.note(f"error: {document.where}: {document.explain(result.message)}")
             elif result.created or result.changed:
                 click.echo(f"{'created' if result.created else 'updated'} {document.name}")
-        self._delete_removed(client, documents)
+        if self._delete_removed(client, documents):
+            warn(_orphans(client, documents))
         warn(review_edits(client, (each for each in answers if isinstance(each, Applied))).warnings)
         note_schedules(client, (document.job for document, result in results if result.changed))
         note_past(document for document, result in results if result.created)
         click.echo(_output.safe(f"loaded {self.path}"))
 
-    def _delete_removed(self, client: Client, documents: Sequence[Document]) -> None:
-        """Deletes the jobs that this source was the last to define, and no longer does."""
+    def _delete_removed(self, client: Client, documents: Sequence[Document]) -> list[str]:
+        """Deletes and returns the jobs that this source last defined, and no longer does."""
         try:
             owners: dict[str, str] = dict(json.loads(LOADED.read_bytes()))
         except (FileNotFoundError, ValueError, TypeError):
             owners = {}
         own, defined = os.path.relpath(self.path), {document.name for document in documents}
-        for name in [
-            name for name, owner in owners.items() if owner == own and name not in defined
-        ]:
+        removed = [name for name, owner in owners.items() if owner == own and name not in defined]
+        for name in removed:
             with contextlib.suppress(NotFound):
                 client.delete_job(name, cancel_active_runs=True)
                 click.echo(f"deleted {name}")
@@ -107,3 +107,16 @@ class Source:
         new = LOADED.with_suffix(".new")
         new.write_text(json.dumps(owners | dict.fromkeys(sorted(defined), own), indent=2))
         new.replace(LOADED)
+        return removed
+
+
+def _orphans(client: Client, documents: Sequence[Document]) -> list[str]:
+    """A warning for each job in the files whose upstream job was deleted, as after a rename."""
+    defined = {document.name for document in documents}
+    return [
+        f"{job.name}: {stall.message}"
+        for job in client.list_jobs()
+        if job.name in defined
+        for stall in job.stalls
+        if stall.kind == "upstream_deleted"
+    ]
