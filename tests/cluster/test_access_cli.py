@@ -76,7 +76,7 @@ def test_the_access_page(sh):
     seen += worker.communicate(timeout=PATIENCE_S)[1] + sh.transcript + sh.scratch.tail("n1")
     assert worker.returncode == 6
     files = list(sh.folder.glob("*.cred"))
-    assert len(files) == 4
+    assert len(files) == 6
     for path in files:
         assert path.stat().st_mode & 0o777 == 0o600
         assert json.loads(path.read_text())["token"] not in seen

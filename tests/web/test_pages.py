@@ -97,6 +97,19 @@ async def test_roles_decide_what_is_shown_and_offered(web):
     assert "report" not in await text_of(web, "/queues", token=monitor)
 
 
+async def test_the_tokens_page_shows_one_namespace_to_its_owners(web):
+    owner, editor = [(await web.teams.user(role)).secret for role in ("owner:red", "editor:red")]
+    for name in ("red:ci", "blue:ci"):
+        await web.teams.user(name=name)
+    for path, token in (("/tokens", owner), ("/tokens?namespace=red", None)):
+        text = await text_of(web, path, token=token)
+        assert ("red:ci" in text, "blue:ci" in text) == (True, False)
+    assert "Choose a namespace" in await text_of(web, "/tokens")
+    await text_of(web, "/tokens?namespace=blue", status=403, token=owner)
+    await text_of(web, "/tokens", status=403, token=editor)
+    assert "/tokens" not in await text_of(web, "/", token=editor)
+
+
 async def test_calendars_and_subscriptions_follow_roles(web):
     hook = b'{"webhook": {"url": "https://hooks.example.com/secret"}}'
     for team in ("red", "blue"):
@@ -163,6 +176,7 @@ async def test_bad_parameters_are_no_server_errors(web):
         "/subscriptions",
         "/usage",
         "/access",
+        "/tokens",
         *pages_of("red"),
         "/jobs/red/report/backfill",
     ):

@@ -74,6 +74,7 @@ def web(
         listen=listen,
         cluster_id=nodes.cluster_id,
         ca=(lambda: file.current().ca.encode()) if file else None,  # noqa: PLW0108 - reloads
+        server_name=file.current().server_name if file else "",
         hosts=frozenset(name.lower() for name in (host, *hosts)),
         tls=cert is not None,
         browser_certificate=(cert, key or cert) if cert else None,

@@ -17,6 +17,7 @@ class Settings:
     Attributes:
         endpoints: API address by node id.
         ca: returns the cluster's current CA bundle; None if the cluster has no `auth:`.
+        server_name: the TLS name for the credential files that users download, if not the default.
         hosts: names accepted in the Host header, in addition to loopback.
         browser_certificate: the certificate and key files that browsers are served.
         config, node_id, certificates: of the node that started this process, if one did.
@@ -26,6 +27,7 @@ class Settings:
     listen: str
     cluster_id: str | None = None
     ca: Callable[[], bytes] | None = None
+    server_name: str = ""
     hosts: frozenset[str] = frozenset()
     tls: bool = False
     browser_certificate: tuple[Path, Path] | None = None

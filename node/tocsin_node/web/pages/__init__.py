@@ -15,6 +15,7 @@ from tocsin_node.web.pages import (
     overview,
     runs,
     subscriptions,
+    tokens,
     usage,
 )
 from tocsin_node.web.pages.frame import login, page
@@ -39,6 +40,7 @@ ROUTES = [
     Route("/queues", page(cluster.queues)),
     Route("/usage", page(usage.usage)),
     Route("/cluster", page(cluster.members)),
+    Route("/tokens", page(tokens.tokens)),
     Route("/access", page(cluster.access_log)),
     Route("/login", login),
     Mount("/static", StaticFiles(directory=Path(__file__).with_name("static"))),

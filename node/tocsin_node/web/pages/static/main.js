@@ -4,10 +4,12 @@ import { startEditor } from "./editor.js";
 import { refresh } from "./live.js";
 import { startLog } from "./log.js";
 import { startLogin } from "./login.js";
+import { startTokens } from "./tokens.js";
 
 if ($("#login")) startLogin($("#login"));
 if ($("#editor")) startEditor($("#editor"));
 if ($("#log")) startLog();
+if ($("#token-dialog")) startTokens($("#token-dialog"));
 
 function listZones(field) {
   const list = field.list ?? field;

@@ -1,0 +1,65 @@
+"""The tokens that the owners of a namespace manage."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from tocsin._transport import credentials
+from tocsin.v1 import access_pb2
+from tocsin_node.core.access import team_of
+from tocsin_node.service.access.caller import ALL, Role
+from tocsin_node.web.pages.view import View
+from tocsin_node.web.settings import Settings
+
+PAGE_SIZE = 100
+
+
+async def tokens(view: View) -> Response:
+    view.require("owner")
+    scopes = view.caller.scopes[Role.OWNER]
+    owned = sorted(scopes - {ALL})
+    team = view.query("namespace") or next(iter(owned), "")
+    found = await _list_access(view, team) if team else access_pb2.ListAccessResponse()
+    # An older leader ignores `parent`.
+    own = [t for t in found.tokens if team_of(t.principal) == team and not t.parent_id]
+    if not view.query("show"):
+        own = [each for each in own if each.status in ("active", "suspended")]
+    own.sort(key=lambda each: (each.principal, each.create_time.ToMilliseconds()))
+    start = view.number("page")
+    return view.render(
+        "tokens",
+        team=team,
+        owned=owned,
+        has_choice=ALL in scopes or len(owned) > 1,
+        tokens=own[start : start + PAGE_SIZE],
+        following=start + PAGE_SIZE if own[start + PAGE_SIZE :] else 0,
+        roles={each.name: each.roles for each in found.principals},
+        queues=[queue for each in found.namespaces if each.name == team for queue in each.queues],
+        connection=_connection(view.settings),
+    )
+
+
+async def _list_access(view: View, team: str) -> access_pb2.ListAccessResponse:
+    found, request = access_pb2.ListAccessResponse(), access_pb2.ListAccessRequest(parent=team)
+    while True:
+        page = await view.call(request)
+        found.MergeFrom(page)
+        if not page.next_page_token:
+            return found
+        request.page_token = page.next_page_token
+
+
+def _connection(settings: Settings) -> str:
+    """A credential file with an empty token, which the browser fills in; "" without `auth:`."""
+    if settings.ca is None:
+        return ""
+    return credentials.dumps(
+        credentials.Credentials(
+            settings.cluster_id or "",
+            settings.endpoints,
+            settings.ca().decode(),
+            token="",
+            web=tuple(settings.config.web_urls().values()) if settings.config else (),
+            server_name=settings.server_name,
+        )
+    )
