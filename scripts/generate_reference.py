@@ -31,9 +31,9 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
 - A duration needs a unit, and can have several: `500ms`, `1.5s`, `30d`, `1h 30m`.
   See [spellings](files.md#spellings).
 - A size has one unit: `100B`, `16KiB`, `1MiB`, `1GiB`.
-- Environment variables override every key except `version`, `cluster_id` and `nodes`. Write
-  `TOCSIN_` and the key in capitals, with two underscores for the dot: `TOCSIN_DATA_DIR=/data`,
-  `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`."""
+- Environment variables override every key except `version`, `cluster_id`, `nodes` and `issuers`.
+  Write `TOCSIN_` and the key in capitals, with two underscores for the dot:
+  `TOCSIN_DATA_DIR=/data`, `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`."""
 
 VARIABLES = {
     "TOCSIN_CREDENTIALS": "The default for `--credentials`.",
@@ -143,11 +143,18 @@ def configuration_page() -> Iterator[str]:
     yield table(
         ("Key", "Description"), ((f"`{key}`", text) for key, text in config.REQUIRED_KEYS.items())
     )
-    models = {"nodes": config.NodeConfig, "auth": config.AuthConfig, **config.SECTIONS}
+    models = {
+        "nodes": config.NodeConfig,
+        "auth": config.AuthConfig,
+        "issuers": config.IssuerConfig,
+        **config.SECTIONS,
+    }
     for section, model in models.items():
         yield f"## {section}"
         yield (model.__doc__ or "").splitlines()[0]
         defaults = {} if section not in config.SECTIONS else model.model_validate({}).as_file()
+        if model is config.IssuerConfig:
+            defaults = model.model_construct(name=None, url=None, audience=None).as_file()
         rows = []
         for name, field in model.model_fields.items():
             key = field.alias or name

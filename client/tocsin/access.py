@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
 __all__ = [
     "AccessEvent",
     "AccessPolicy",
+    "Binding",
+    "BoundRoles",
     "Identity",
     "IssuedToken",
+    "Issuer",
     "NamespacePolicy",
     "Principal",
+    "SignInSession",
     "Token",
 ]
 
@@ -86,12 +90,66 @@ class IssuedToken:
 
 
 @dataclass(frozen=True)
+class Binding:
+    """Gives roles to whoever signs in through an issuer with this group and these claims.
+
+    The group or one claim may contain `{namespace}`, which the roles then use as their scope.
+    Applying a binding without roles removes it.
+    """
+
+    name: str
+    issuer: str = ""
+    roles: Sequence[str] = ()
+    group: str = ""
+    claims: Mapping[str, str] = field(default_factory=dict, hash=False)
+
+
+@dataclass(frozen=True)
+class BoundRoles:
+    """The roles that one binding gave a session."""
+
+    binding: str
+    roles: Sequence[str]
+
+
+@dataclass(frozen=True)
+class SignInSession:
+    """A session of single sign-on. `id` is that of its token."""
+
+    id: str
+    principal: str
+    display_name: str
+    issuer: str
+    bindings: Sequence[BoundRoles]
+    create_time: datetime
+    expire_time: datetime
+
+
+@dataclass(frozen=True)
+class Issuer:
+    """An OpenID Connect provider in a node's cluster file.
+
+    Attributes:
+        workload: It signs for CI jobs or pods rather than people.
+        problem: After a check, why the node cannot fetch its keys. Empty if it can.
+    """
+
+    name: str
+    url: str
+    audience: str
+    scopes: Sequence[str]
+    workload: bool
+    problem: str = ""
+
+
+@dataclass(frozen=True)
 class AccessPolicy:
     """Some or all of a cluster's access settings."""
 
     principals: Sequence[Principal] = ()
     namespaces: Sequence[NamespacePolicy] = ()
     tokens: Sequence[Token] = ()
+    bindings: Sequence[Binding] = ()
 
 
 @dataclass(frozen=True)
@@ -103,6 +161,7 @@ class Identity:
     expire_time: datetime | None
     namespaces: Sequence[NamespacePolicy]
     applied_index: int
+    session: SignInSession | None = None
 
 
 @dataclass(frozen=True)
@@ -111,6 +170,7 @@ class AccessEvent:
 
     Attributes:
         follows_gap: events were evicted between this one and the one that was read before it.
+        display_name: the readable name of a caller who used single sign-on.
     """
 
     sequence: int
@@ -122,3 +182,4 @@ class AccessEvent:
     target: str
     administrative: bool
     follows_gap: bool = False
+    display_name: str = ""

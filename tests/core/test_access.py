@@ -89,6 +89,7 @@ def test_triggers_cannot_evict_access_changes(monkeypatch):
         {key: list(each) if isinstance(each, EventLog) else each for key, each in vars(one).items()}
         for one in (access, m.state.access)
     )
+    assert vars(restored.pop("sign_ins")) == vars(original.pop("sign_ins"))
     assert restored == original | {"changed_index": 0}
 
 

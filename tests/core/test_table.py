@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from tests.core.test_machine import FIRST, SECOND
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
-from tocsin_node.core.access import NamespacePolicy, Token
+from tocsin_node.core.access import NamespacePolicy, SignInSession, Token
 from tocsin_node.core.model import (
     AttemptOutcome,
     ByteLimits,
@@ -156,6 +156,8 @@ ApplyAccess                        | = | = | = | = | = | = | = | =
 RevokeToken                        | = | = | = | = | = | = | = | =
 OpenSession                        | = | = | = | = | = | = | = | =
 CloseSession                       | = | = | = | = | = | = | = | =
+SignIn                             | = | = | = | = | = | = | = | =
+EndSessions                        | = | = | = | = | = | = | = | =
 RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
 ReportAlarms                       | again | again | again | again | again | again | again | again
@@ -555,6 +557,8 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "RevokeToken": lambda m: c.RevokeToken(m.request(), m.one(MAKE["OpenSession"](m)).value.id),
     "OpenSession": lambda m: c.OpenSession(m.request(), Token("a" * 64, "ann", parent="b")),
     "CloseSession": lambda m: c.CloseSession(m.request(), "a"),
+    "SignIn": lambda m: c.SignIn(SignInSession("c" * 64, "oidc:c", "ann", "corp", ()), 1_000),
+    "EndSessions": lambda m: c.EndSessions(m.request(), "ann"),
     "RecordAction": lambda m: c.RecordAction(m.request(), "n1"),
     "UseSchema": lambda m: c.UseSchema(1),
     "ReportAlarms": lambda m: c.ReportAlarms("clock", 1, "off"),

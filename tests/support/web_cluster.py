@@ -93,11 +93,12 @@ class WebCluster:
 
 
 @contextlib.asynccontextmanager
-async def web_cluster(folder, nodes=1, *, secured=False, web=True):
+async def web_cluster(folder, nodes=1, *, secured=False, web=True, more=""):
     path, text = folder / "cluster.yaml", api.config_text(nodes)
     path.write_text(with_web(text) if web else text)
     if secured:
         secure_in_place(path)
+    path.write_text(path.read_text() + more)
     config = parse(path.read_text(), path=path, env={})
     async with contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context

@@ -44,7 +44,9 @@ async def test_every_method_is_documented_and_needs_a_token(site):
     left_out = {path.split("/")[-1] for path in paths - document["paths"].keys()}
     assert left_out == {"Session", "StreamTriggers", "StreamSnapshot"}
     for path in paths & document["paths"].keys():
-        assert (await site.http(path, {}, token="")).status == 401, path
+        is_public = document["paths"][path]["post"].get("security") == []
+        assert is_public == path.endswith("/SignIn")
+        assert (await site.http(path, {}, token="")).status == (400 if is_public else 401), path
     assert document["paths"][CREATE]["post"]["description"]
     job = document["components"]["schemas"]["Job"]["properties"]
     assert (job["schedules"]["type"], job["labels"]["type"]) == ("array", "object")

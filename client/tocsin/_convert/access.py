@@ -6,7 +6,18 @@ from dataclasses import asdict
 
 from tocsin._convert.common import from_timestamp, optional_time, timestamp
 from tocsin._quotas import QUOTAS
-from tocsin.access import AccessEvent, AccessPolicy, Identity, NamespacePolicy, Principal, Token
+from tocsin.access import (
+    AccessEvent,
+    AccessPolicy,
+    Binding,
+    BoundRoles,
+    Identity,
+    Issuer,
+    NamespacePolicy,
+    Principal,
+    SignInSession,
+    Token,
+)
 from tocsin.v1 import access_pb2
 
 
@@ -14,6 +25,16 @@ def to_apply_request(policy: AccessPolicy) -> access_pb2.ApplyAccessRequest:
     return access_pb2.ApplyAccessRequest(
         principals=[access_pb2.Principal(**asdict(each)) for each in policy.principals],
         namespaces=[access_pb2.NamespacePolicy(**asdict(each)) for each in policy.namespaces],
+        bindings=[
+            access_pb2.Binding(
+                name=each.name,
+                issuer=each.issuer,
+                roles=each.roles,
+                group=each.group,
+                claims=each.claims,
+            )
+            for each in policy.bindings
+        ],
         tokens=[
             access_pb2.Token(
                 sha256=each.sha256,
@@ -51,6 +72,28 @@ def from_token(proto: access_pb2.Token) -> Token:
     )
 
 
+def from_binding(proto: access_pb2.Binding) -> Binding:
+    claims = dict(sorted(proto.claims.items()))
+    return Binding(proto.name, proto.issuer, tuple(proto.roles), proto.group, claims)
+
+
+def from_session(proto: access_pb2.SignInSession) -> SignInSession:
+    return SignInSession(
+        proto.id,
+        proto.principal,
+        proto.display_name,
+        proto.issuer,
+        tuple(BoundRoles(each.binding, tuple(each.roles)) for each in proto.bindings),
+        from_timestamp(proto.create_time),
+        from_timestamp(proto.expire_time),
+    )
+
+
+def from_issuer(proto: access_pb2.Issuer) -> Issuer:
+    scopes = tuple(proto.scopes)
+    return Issuer(proto.name, proto.url, proto.audience, scopes, proto.workload, proto.problem)
+
+
 def from_identity(proto: access_pb2.WhoAmIResponse) -> Identity:
     return Identity(
         from_principal(proto.principal),
@@ -58,6 +101,7 @@ def from_identity(proto: access_pb2.WhoAmIResponse) -> Identity:
         optional_time(proto, "expire_time"),
         tuple(map(from_namespace, proto.namespaces)),
         proto.applied_index,
+        from_session(proto.session) if proto.HasField("session") else None,
     )
 
 
@@ -72,4 +116,5 @@ def from_event(proto: access_pb2.AccessEvent) -> AccessEvent:
         proto.target,
         proto.administrative,
         proto.follows_gap,
+        proto.display_name,
     )

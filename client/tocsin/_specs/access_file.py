@@ -15,7 +15,7 @@ from tocsin._specs.errors import SpecError
 from tocsin._specs.times import parse_instant
 from tocsin._specs.tree import as_list, as_text
 from tocsin._transport.credentials import PREFIX, format_hash, parse_hash
-from tocsin.access import AccessPolicy, NamespacePolicy, Principal, Token
+from tocsin.access import AccessPolicy, Binding, NamespacePolicy, Principal, Token
 
 _SECRET = re.compile(PREFIX + r"[A-Za-z0-9_-]{43}")
 
@@ -30,7 +30,7 @@ def read_access(
     tree, faults = parsed.node.tree(), parsed.faults
     if tree is None and not faults:
         faults.append(Fault("", "got nothing, expected namespaces or principals"))
-    top = _mapping(tree, "", faults, ("namespaces", "principals"))
+    top = _mapping(tree, "", faults, ("namespaces", "principals", "bindings"))
     warnings: list[Fault] = []
     namespaces = [
         _namespace(name, value, faults, warnings)
@@ -45,11 +45,15 @@ def read_access(
         path = join(path, "tokens")
         for number, item in enumerate(as_list(fields.get("tokens"), path, faults)):
             tokens.append(_token(name, item, join(path, number), faults))
+    bindings = [
+        _binding(name, value, faults)
+        for name, value in _mapping(top.get("bindings"), "bindings", faults).items()
+    ]
     if faults:
         raise SpecError(f"{source}: {parsed.errors()}")
     for warning in warnings:
         warn(f"{source}: {warning}")
-    return AccessPolicy(tuple(principals), tuple(namespaces), tuple(tokens))
+    return AccessPolicy(tuple(principals), tuple(namespaces), tuple(tokens), tuple(bindings))
 
 
 def access_document(policy: AccessPolicy) -> dict[str, Any]:
@@ -71,7 +75,15 @@ def access_document(policy: AccessPolicy) -> dict[str, Any]:
             if token.expire_time:
                 item["expires"] = token.expire_time.isoformat()
             principals[token.principal].setdefault("tokens", []).append(item)
-    return {"namespaces": namespaces} | ({"principals": principals} if principals else {})
+    bindings = {
+        each.name: {"issuer": each.issuer}
+        | ({"group": each.group} if each.group else {})
+        | ({"claims": dict(each.claims)} if each.claims else {})
+        | {"roles": list(each.roles)}
+        for each in policy.bindings
+    }
+    optional = {"principals": principals, "bindings": bindings}
+    return {"namespaces": namespaces} | {key: value for key, value in optional.items() if value}
 
 
 def _namespace(
@@ -93,6 +105,24 @@ def _namespace(
         max_priority=_number(fields, "max_priority", PRIORITY_MAX, path, faults),
         **quotas,
     )
+
+
+def _binding(name: str, value: Tree, faults: list[Fault]) -> Binding:
+    path = join("bindings", name)
+    fields = _mapping(value, path, faults, ("issuer", "group", "claims", "roles"))
+    if "roles" not in fields:
+        faults.append(Fault(join(path, "roles"), "got nothing, expected roles, or [] to remove it"))
+    issuer, group = (
+        as_text(fields.get(key, ""), join(path, key), faults) for key in ("issuer", "group")
+    )
+    if "group" in fields and not group:  # Ignoring it would widen the binding.
+        faults.append(Fault(join(path, "group"), "got nothing, expected the name of a group"))
+    where = join(path, "claims")
+    claims = {
+        claim: as_text(wanted, join(where, claim), faults)
+        for claim, wanted in _mapping(fields.get("claims"), where, faults).items()
+    }
+    return Binding(name, issuer, _texts(fields, "roles", path, faults), group, claims)
 
 
 def _token(principal: str, value: Tree, path: str, faults: list[Fault]) -> Token:

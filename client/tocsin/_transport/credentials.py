@@ -1,5 +1,7 @@
 """The credential file: everything a client needs to reach a secured cluster, as one JSON object.
 
+A connection file is the same without a token. It is what `tocsin login` starts from.
+
 Errors and reprs never quote the file, because any part of it may be a misplaced token. Unknown keys
 are ignored, so an older client can read a newer file.
 """
@@ -49,6 +51,7 @@ class Credentials:
         ca: the certificates of the trusted authorities, in PEM.
         web: URLs of the web endpoints.
         server_name: the TLS name to send to the API and to verify, if not SERVER_NAME.
+        issuers: the OpenID Connect providers, each with the fields of `oidc.App`.
     """
 
     cluster_id: str
@@ -57,6 +60,7 @@ class Credentials:
     token: str = field(repr=False)
     web: tuple[str, ...] = ()
     server_name: str = ""
+    issuers: tuple[Mapping[str, Any], ...] = ()
 
 
 class CredentialFile:
@@ -96,6 +100,20 @@ class CredentialFile:
         if found.cluster_id != self._current.cluster_id:
             raise _invalid(self.path, "it now belongs to another cluster")
         self._content, self._current = content, found
+
+
+def login_path() -> Path:
+    """Where `tocsin login` saves its credential."""
+    folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return Path(folder, "tocsin", "login.cred")
+
+
+def saved_login(cluster_id: str | None = None) -> Path | None:
+    """The file that `tocsin login` saved, if there is one for this cluster, or for any."""
+    path = login_path()
+    if not (path.is_absolute() and os.path.isfile(path)):
+        return None
+    return path if cluster_id is None or read(path).cluster_id == cluster_id else None
 
 
 def new_token() -> str:
@@ -154,6 +172,10 @@ def dumps(credentials: Credentials) -> str:
     }
     if credentials.server_name:
         document["server_name"] = credentials.server_name
+    if credentials.issuers:
+        document["issuers"] = list(credentials.issuers)
+    if not credentials.token and credentials.issuers:
+        del document["token"]
     return json.dumps(document, indent=2) + "\n"
 
 
@@ -180,7 +202,10 @@ def _parse(content: bytes, path: Path) -> Credentials:
         raise _invalid(path, "invalid JSON") from None
     if not isinstance(document, dict) or document.get("version") != VERSION:
         raise _invalid(path, f'expected a JSON object with "version": {VERSION}')
-    for key in ("cluster_id", "token"):
+    issuers = document.get("issuers", [])
+    if not isinstance(issuers, list) or not all(isinstance(each, dict) for each in issuers):
+        raise _invalid(path, "issuers: expected a list of objects")
+    for key in ("cluster_id",) if issuers and "token" not in document else ("cluster_id", "token"):
         if not isinstance(document.get(key), str) or not _HEADER_VALUE.fullmatch(document[key]):
             raise _invalid(path, f"{key}: expected 1 to 512 ASCII characters without spaces")
     endpoints = document.get("endpoints")
@@ -196,8 +221,9 @@ def _parse(content: bytes, path: Path) -> Credentials:
     name = document.get("server_name", "")
     if name != "" and not is_server_name(name):
         raise _invalid(path, "server_name: expected a host name of at most 253 characters")
+    token = document.get("token", "")
     return Credentials(
-        document["cluster_id"], endpoints, document["ca"], document["token"], tuple(web), name
+        document["cluster_id"], endpoints, document["ca"], token, tuple(web), name, tuple(issuers)
     )
 
 

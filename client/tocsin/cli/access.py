@@ -184,7 +184,7 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
 def apply(
     settings: Settings, /, *, file: str, prune: bool, reinstate: bool, dry_run: bool, yes: bool
 ) -> None:
-    """Replace the namespace policies and principals in a file, and add its tokens.
+    """Replace the namespace policies, principals and bindings in a file, and add its tokens.
 
     A grant, quota or role that a listed namespace or principal omits is removed. The file is
     applied completely or not at all. A revoked token stays revoked, unless --reinstate applies.
@@ -289,7 +289,7 @@ def _prune_warnings(client: Client, stored: AccessPolicy, policy: AccessPolicy) 
 @global_options
 @pass_settings
 def export(settings: Settings, /) -> None:
-    """Print all namespace policies, principals and the hashes of active tokens.
+    """Print all namespace policies, principals and bindings, and the hashes of active tokens.
 
     Suspended tokens are left out. A copy that is newer than a backup brings back later tokens
     and grants after a restore.
@@ -357,8 +357,9 @@ def log(settings: Settings, /, *, after: int | None, admin: bool, follow: bool) 
 
 
 def _show_event(settings: Settings, event: AccessEvent) -> None:
+    who = f"{event.display_name} {event.principal}".lstrip()
     line = (
-        f"{event.sequence}  {shown_instant(event.time)}  {event.principal} ({event.token_id})  "
+        f"{event.sequence}  {shown_instant(event.time)}  {who} ({event.token_id})  "
         f"{event.action}  {event.target}"
     )
     _output.stream_object(settings, lambda: as_json(event), name=str(event.sequence), line=line)

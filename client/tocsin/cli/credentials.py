@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import click
@@ -14,8 +14,8 @@ from tocsin._transport.credentials import Credentials
 from tocsin.cli import _current, _output
 from tocsin.cli._files import READABLE_FILE, BadInput
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.token import show_changes
-from tocsin.errors import ApiError, DeadlineExceeded, Unavailable
+from tocsin.cli.token import shareable, show_changes
+from tocsin.errors import ApiError, DeadlineExceeded, FailedPrecondition, Unavailable
 
 
 @click.group()
@@ -71,6 +71,27 @@ def refresh(
         if content != old[path] and not dry_run:
             files.write(path.resolve(), content, replace=True)
     show_changes(settings, changes, dry_run=dry_run)
+
+
+@credentials.command(short_help="Print the file from which tocsin login starts.")
+@global_options
+@pass_settings
+def connection(settings: Settings, /) -> None:
+    """Print a connection file: the cluster's addresses, CAs and issuers. It holds no secret.
+
+    \b
+    Examples:
+      tocsin credentials connection > connection.json
+    """
+    with settings.client() as client:
+        issuers = [asdict(each) for each in client.list_issuers()]
+    if not issuers:
+        raise FailedPrecondition("the cluster file lists no issuers, so nobody can sign in")
+    for each in issuers:
+        del each["problem"]
+    click.echo(
+        files.dumps(replace(shareable(settings), token="", issuers=tuple(issuers))), nl=False
+    )
 
 
 def _refreshed(settings: Settings, path: Path, old: Credentials) -> Credentials:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -103,6 +103,7 @@ def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:
     own_queues = set(policy.queues) - others
 
     _plan_principals(plan, client, access, policy, own_queues)
+    _plan_bindings(plan, client, access, team, own_queues)
     _plan_jobs(plan, client, team, keep=keep_jobs)
     if not keep_jobs:
         for calendar in client.list_calendars(team):
@@ -151,6 +152,23 @@ def _plan_principals(
             plan.steps[f"remove {removed} from {name}"] = partial(
                 client.apply_access, AccessPolicy([Principal(name, kept)])
             )
+
+
+def _plan_bindings(
+    plan: Plan, client: Client, access: AccessPolicy, team: str, own_queues: set[str]
+) -> None:
+    roles = {f"{role}:{team}" for role in NAMESPACE_ROLES} | {f"worker:{q}" for q in own_queues}
+    for binding in access.bindings:
+        if lost := [role for role in binding.roles if role in roles]:
+            kept = replace(binding, roles=[role for role in binding.roles if role not in lost])
+            text = f"remove {', '.join(lost)} from binding {binding.name}, and end its sessions"
+            plan.steps[text] = partial(client.apply_access, AccessPolicy(bindings=[kept]))
+        plan.warnings += [
+            f"binding {binding.name} still gives roles to {text.replace('{namespace}', team)};"
+            " remove that at the provider, and see tocsin session list"
+            for text in (binding.group, *binding.claims.values())
+            if "{namespace}" in text
+        ]
 
 
 def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:

@@ -302,7 +302,7 @@ def issue(
     written: list[Path] = []
     with settings.client() as client:
         client.apply_access(policy, merge=True, validate_only=True)
-        own = _template(settings)
+        own = replace(shareable(settings), issuers=())
         try:
             for path, issued in files.items():
                 whole = credentials.dumps(replace(own, token=issued.secret))
@@ -334,7 +334,7 @@ def issue(
     )
 
 
-def _template(settings: Settings) -> credentials.Credentials:
+def shareable(settings: Settings) -> credentials.Credentials:
     """The caller's credentials, with the endpoints that it used and without former members."""
     nodes = resolve(settings.target, settings.credentials)
     assert nodes.credentials is not None, "only a secured cluster accepts tokens"
@@ -362,6 +362,9 @@ def _print_identity(found: Identity) -> None:
         ("Token", found.token_id),
         ("Expires", shown_instant(found.expire_time) if found.expire_time else "never"),
     ]
+    if found.session is not None:
+        pairs.insert(1, ("Name", f"{found.session.display_name} (issuer {found.session.issuer})"))
+        pairs += [(f"Binding {e.binding}", ", ".join(e.roles)) for e in found.session.bindings]
     for policy in found.namespaces:
         parts = {
             "queues": ", ".join(policy.queues) or "none",

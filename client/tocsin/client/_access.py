@@ -14,8 +14,10 @@ from tocsin.access import (
     AccessPolicy,
     Identity,
     IssuedToken,
+    Issuer,
     NamespacePolicy,
     Principal,
+    SignInSession,
     Token,
 )
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
@@ -86,6 +88,8 @@ class AccessCalls(ServiceCalls):
             )
         elif reinstate:
             await self._require_newer_leader("cannot reinstate tokens")
+        if policy.bindings:
+            await self._require_schema(6, "bindings")
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
         request.reinstate, request.request_id = reinstate, request_id or new_request_id()
@@ -124,6 +128,7 @@ class AccessCalls(ServiceCalls):
             tuple(map(convert.from_principal, found.principals)),
             tuple(map(convert.from_namespace, found.namespaces)),
             tuple(map(convert.from_token, found.tokens)),
+            tuple(map(convert.from_binding, found.bindings)),
         )
 
     async def plan_access(self) -> AccessPolicy:
@@ -206,6 +211,71 @@ class AccessCalls(ServiceCalls):
         """Ends the session whose token this client uses."""
         request = access_pb2.CloseSessionRequest()
         await self._pool.call(lambda s: s.access.CloseSession, request, within=self.timeout)
+
+    async def sign_in(self, id_token: str, *, nonce_secret: str = "") -> IssuedToken:
+        """Trades an OpenID Connect ID token for the token of a new session. Needs no token.
+
+        This client keeps its own credentials.
+
+        Args:
+            nonce_secret: The text whose SHA-256, in hexadecimal, is the ID token's nonce.
+
+        Raises:
+            NotAllowed: The ID token is invalid (SIGN_IN_REFUSED) or gives no role (NO_ROLE).
+            Unavailable: The issuer's keys cannot be fetched (ISSUER_UNAVAILABLE).
+        """
+        secret = new_token()
+        request = access_pb2.SignInRequest(
+            id_token=id_token, sha256=token_hash(secret).hex(), nonce_secret=nonce_secret
+        )
+        response = await self._pool.call(lambda s: s.access.SignIn, request, within=self.timeout)
+        found = convert.from_session(response.session)
+        token = Token(
+            request.sha256, found.principal, found.expire_time, found.create_time, "active"
+        )
+        return IssuedToken(token, secret)
+
+    async def list_issuers(self, node: str | None = None, *, check: bool = False) -> list[Issuer]:
+        """Returns the OpenID Connect issuers in the cluster file of one node, by default any.
+
+        Args:
+            check: The node also fetches each issuer's keys. Needs the monitor role.
+        """
+        request = access_pb2.ListIssuersRequest(check=check)
+        response = await self._pool.call(
+            lambda s: s.access.ListIssuers, request, within=self.timeout, node=node
+        )
+        return list(map(convert.from_issuer, response.issuers))
+
+    async def list_sessions(self) -> AsyncIterator[SignInSession]:
+        """Yields the active sessions of single sign-on. Needs the admin role."""
+        request = access_pb2.ListSessionsRequest(page_size=PAGE_SIZE)
+        while True:
+            page = await self._pool.call(
+                lambda s: s.access.ListSessions, request, within=self.timeout
+            )
+            for each in page.sessions:
+                yield convert.from_session(each)
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    async def end_sessions(
+        self, who: str = "", *, issuer: str = "", request_id: str | None = None
+    ) -> int:
+        """Ends sessions of single sign-on, and returns how many. Needs the admin role.
+
+        Args:
+            who: A session's ID, a principal or a display name. May be empty if `issuer` is not.
+            issuer: Only the sessions of this issuer.
+        """
+        request = access_pb2.EndSessionsRequest(
+            who=who, issuer=issuer, request_id=request_id or new_request_id()
+        )
+        response = await self._pool.call(
+            lambda s: s.access.EndSessions, request, within=self.timeout
+        )
+        return response.count
 
     async def access_log(
         self,

@@ -221,6 +221,10 @@ class Client:
     revoke_token = _blocking(AsyncClient.revoke_token)
     open_session = _blocking(AsyncClient.open_session)
     close_session = _blocking(AsyncClient.close_session)
+    sign_in = _blocking(AsyncClient.sign_in)
+    list_issuers = _blocking(AsyncClient.list_issuers)
+    list_sessions = _blocking(AsyncClient.list_sessions)
+    end_sessions = _blocking(AsyncClient.end_sessions)
     access_log = _blocking(AsyncClient.access_log)
 
     # Workers

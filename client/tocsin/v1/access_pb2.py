@@ -25,13 +25,15 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16tocsin/v1/access.proto\x12\ttocsin.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"(\n\tPrincipal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\"\xe7\x02\n\x0fNamespacePolicy\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\x12\x16\n\x0e\x66\x65nce_prefixes\x18\x03 \x03(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x18\n\x10max_pending_runs\x18\x05 \x01(\x05\x12\x19\n\x0cmax_priority\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x11max_payload_bytes\x18\x07 \x01(\x03\x12\x1c\n\x14max_checkpoint_bytes\x18\x08 \x01(\x03\x12\x12\n\nmax_fences\x18\t \x01(\x05\x12\x15\n\rmax_calendars\x18\n \x01(\x05\x12\x15\n\rmax_backfills\x18\x0b \x01(\x05\x12\x13\n\x0bmax_watches\x18\x0c \x01(\x05\x12\x19\n\x11max_log_followers\x18\r \x01(\x05\x12\x1b\n\x13max_queued_requests\x18\x0e \x01(\x05\x42\x0f\n\r_max_priority\"\xf5\x01\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06status\x18\x06 \x01(\t\x12\x11\n\tparent_id\x18\x07 \x01(\t\x12\x38\n\x14reinstate_until_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xce\x01\n\x0b\x41\x63\x63\x65ssEvent\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x11\n\tlog_index\x18\x02 \x01(\x03\x12(\n\x04time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x10\n\x08token_id\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x16\n\x0e\x61\x64ministrative\x18\x08 \x01(\x08\x12\x13\n\x0b\x66ollows_gap\x18\t \x01(\x08\"\x0f\n\rWhoAmIRequest\"\xc3\x01\n\x0eWhoAmIResponse\x12\'\n\tprincipal\x18\x01 \x01(\x0b\x32\x14.tocsin.v1.Principal\x12\x10\n\x08token_id\x18\x02 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nnamespaces\x18\x04 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12\x15\n\rapplied_index\x18\x05 \x01(\x03\"\xec\x01\n\x12\x41pplyAccessRequest\x12(\n\nprincipals\x18\x01 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12.\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\r\n\x05merge\x18\x04 \x01(\x08\x12\r\n\x05prune\x18\x05 \x01(\x08\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x11\n\treinstate\x18\x08 \x01(\x08\"@\n\x13\x41pplyAccessResponse\x12\x0f\n\x07\x63hanges\x18\x01 \x03(\t\x12\x18\n\x10supported_schema\x18\x02 \x01(\x05\"J\n\x11ListAccessRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x0e\n\x06parent\x18\x03 \x01(\t\"\xa9\x01\n\x12ListAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12(\n\nprincipals\x18\x02 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\x17\n\x0fnext_page_token\x18\x04 \x01(\t\"\x13\n\x11PlanAccessRequest\"D\n\x12PlanAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\"4\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"6\n\x13RevokeTokenResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"$\n\x12OpenSessionRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\"6\n\x13OpenSessionResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"\x15\n\x13\x43loseSessionRequest\"\x16\n\x14\x43loseSessionResponse\"\x89\x01\n\x17ListAccessEventsRequest\x12\x16\n\x0e\x61\x66ter_sequence\x18\x01 \x01(\x03\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x14\n\x0cnewest_first\x18\x03 \x01(\x08\x12\x1b\n\x13\x61\x64ministrative_only\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"B\n\x18ListAccessEventsResponse\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tocsin.v1.AccessEvent2\xfc\x04\n\rAccessService\x12=\n\x06WhoAmI\x12\x18.tocsin.v1.WhoAmIRequest\x1a\x19.tocsin.v1.WhoAmIResponse\x12L\n\x0b\x41pplyAccess\x12\x1d.tocsin.v1.ApplyAccessRequest\x1a\x1e.tocsin.v1.ApplyAccessResponse\x12I\n\nListAccess\x12\x1c.tocsin.v1.ListAccessRequest\x1a\x1d.tocsin.v1.ListAccessResponse\x12I\n\nPlanAccess\x12\x1c.tocsin.v1.PlanAccessRequest\x1a\x1d.tocsin.v1.PlanAccessResponse\x12L\n\x0bRevokeToken\x12\x1d.tocsin.v1.RevokeTokenRequest\x1a\x1e.tocsin.v1.RevokeTokenResponse\x12L\n\x0bOpenSession\x12\x1d.tocsin.v1.OpenSessionRequest\x1a\x1e.tocsin.v1.OpenSessionResponse\x12O\n\x0c\x43loseSession\x12\x1e.tocsin.v1.CloseSessionRequest\x1a\x1f.tocsin.v1.CloseSessionResponse\x12[\n\x10ListAccessEvents\x12\".tocsin.v1.ListAccessEventsRequest\x1a#.tocsin.v1.ListAccessEventsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16tocsin/v1/access.proto\x12\ttocsin.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"(\n\tPrincipal\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\"\xe7\x02\n\x0fNamespacePolicy\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\x12\x16\n\x0e\x66\x65nce_prefixes\x18\x03 \x03(\t\x12\x10\n\x08max_jobs\x18\x04 \x01(\x05\x12\x18\n\x10max_pending_runs\x18\x05 \x01(\x05\x12\x19\n\x0cmax_priority\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x11max_payload_bytes\x18\x07 \x01(\x03\x12\x1c\n\x14max_checkpoint_bytes\x18\x08 \x01(\x03\x12\x12\n\nmax_fences\x18\t \x01(\x05\x12\x15\n\rmax_calendars\x18\n \x01(\x05\x12\x15\n\rmax_backfills\x18\x0b \x01(\x05\x12\x13\n\x0bmax_watches\x18\x0c \x01(\x05\x12\x19\n\x11max_log_followers\x18\r \x01(\x05\x12\x1b\n\x13max_queued_requests\x18\x0e \x01(\x05\x42\x0f\n\r_max_priority\"\xf5\x01\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06status\x18\x06 \x01(\t\x12\x11\n\tparent_id\x18\x07 \x01(\t\x12\x38\n\x14reinstate_until_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xe4\x01\n\x0b\x41\x63\x63\x65ssEvent\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x11\n\tlog_index\x18\x02 \x01(\x03\x12(\n\x04time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x10\n\x08token_id\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x16\n\x0e\x61\x64ministrative\x18\x08 \x01(\x08\x12\x13\n\x0b\x66ollows_gap\x18\t \x01(\x08\x12\x14\n\x0c\x64isplay_name\x18\x14 \x01(\t\"\x0f\n\rWhoAmIRequest\"\xee\x01\n\x0eWhoAmIResponse\x12\'\n\tprincipal\x18\x01 \x01(\x0b\x32\x14.tocsin.v1.Principal\x12\x10\n\x08token_id\x18\x02 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nnamespaces\x18\x04 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12\x15\n\rapplied_index\x18\x05 \x01(\x03\x12)\n\x07session\x18\x14 \x01(\x0b\x32\x18.tocsin.v1.SignInSession\"\x92\x02\n\x12\x41pplyAccessRequest\x12(\n\nprincipals\x18\x01 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12.\n\nnamespaces\x18\x02 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\r\n\x05merge\x18\x04 \x01(\x08\x12\r\n\x05prune\x18\x05 \x01(\x08\x12\x15\n\rvalidate_only\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x11\n\treinstate\x18\x08 \x01(\x08\x12$\n\x08\x62indings\x18\x14 \x03(\x0b\x32\x12.tocsin.v1.Binding\"@\n\x13\x41pplyAccessResponse\x12\x0f\n\x07\x63hanges\x18\x01 \x03(\t\x12\x18\n\x10supported_schema\x18\x02 \x01(\x05\"J\n\x11ListAccessRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x0e\n\x06parent\x18\x03 \x01(\t\"\xcf\x01\n\x12ListAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\x12(\n\nprincipals\x18\x02 \x03(\x0b\x32\x14.tocsin.v1.Principal\x12 \n\x06tokens\x18\x03 \x03(\x0b\x32\x10.tocsin.v1.Token\x12\x17\n\x0fnext_page_token\x18\x04 \x01(\t\x12$\n\x08\x62indings\x18\x14 \x03(\x0b\x32\x12.tocsin.v1.Binding\"\x13\n\x11PlanAccessRequest\"D\n\x12PlanAccessResponse\x12.\n\nnamespaces\x18\x01 \x03(\x0b\x32\x1a.tocsin.v1.NamespacePolicy\"4\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"6\n\x13RevokeTokenResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"$\n\x12OpenSessionRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\"6\n\x13OpenSessionResponse\x12\x1f\n\x05token\x18\x01 \x01(\x0b\x32\x10.tocsin.v1.Token\"\x15\n\x13\x43loseSessionRequest\"\x16\n\x14\x43loseSessionResponse\"\x89\x01\n\x17ListAccessEventsRequest\x12\x16\n\x0e\x61\x66ter_sequence\x18\x01 \x01(\x03\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x14\n\x0cnewest_first\x18\x03 \x01(\x08\x12\x1b\n\x13\x61\x64ministrative_only\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\"B\n\x18ListAccessEventsResponse\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tocsin.v1.AccessEvent\"\xa4\x01\n\x07\x42inding\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06issuer\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12.\n\x06\x63laims\x18\x04 \x03(\x0b\x32\x1e.tocsin.v1.Binding.ClaimsEntry\x12\r\n\x05roles\x18\x05 \x03(\t\x1a-\n\x0b\x43laimsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\",\n\nBoundRoles\x12\x0f\n\x07\x62inding\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\"\xdf\x01\n\rSignInSession\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x03 \x01(\t\x12\x0e\n\x06issuer\x18\x04 \x01(\t\x12\'\n\x08\x62indings\x18\x05 \x03(\x0b\x32\x15.tocsin.v1.BoundRoles\x12/\n\x0b\x63reate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x65xpire_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"h\n\x06Issuer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0b\n\x03url\x18\x02 \x01(\t\x12\x10\n\x08\x61udience\x18\x03 \x01(\t\x12\x0e\n\x06scopes\x18\x04 \x03(\t\x12\x10\n\x08workload\x18\x05 \x01(\x08\x12\x0f\n\x07problem\x18\x06 \x01(\t\"G\n\rSignInRequest\x12\x10\n\x08id_token\x18\x01 \x01(\t\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x14\n\x0cnonce_secret\x18\x03 \x01(\t\";\n\x0eSignInResponse\x12)\n\x07session\x18\x01 \x01(\x0b\x32\x18.tocsin.v1.SignInSession\"#\n\x12ListIssuersRequest\x12\r\n\x05\x63heck\x18\x01 \x01(\x08\"9\n\x13ListIssuersResponse\x12\"\n\x07issuers\x18\x01 \x03(\x0b\x32\x11.tocsin.v1.Issuer\"<\n\x13ListSessionsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"[\n\x14ListSessionsResponse\x12*\n\x08sessions\x18\x01 \x03(\x0b\x32\x18.tocsin.v1.SignInSession\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"E\n\x12\x45ndSessionsRequest\x12\x0b\n\x03who\x18\x01 \x01(\t\x12\x0e\n\x06issuer\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"$\n\x13\x45ndSessionsResponse\x12\r\n\x05\x63ount\x18\x01 \x01(\x05\x32\xa8\x07\n\rAccessService\x12=\n\x06WhoAmI\x12\x18.tocsin.v1.WhoAmIRequest\x1a\x19.tocsin.v1.WhoAmIResponse\x12L\n\x0b\x41pplyAccess\x12\x1d.tocsin.v1.ApplyAccessRequest\x1a\x1e.tocsin.v1.ApplyAccessResponse\x12I\n\nListAccess\x12\x1c.tocsin.v1.ListAccessRequest\x1a\x1d.tocsin.v1.ListAccessResponse\x12I\n\nPlanAccess\x12\x1c.tocsin.v1.PlanAccessRequest\x1a\x1d.tocsin.v1.PlanAccessResponse\x12L\n\x0bRevokeToken\x12\x1d.tocsin.v1.RevokeTokenRequest\x1a\x1e.tocsin.v1.RevokeTokenResponse\x12L\n\x0bOpenSession\x12\x1d.tocsin.v1.OpenSessionRequest\x1a\x1e.tocsin.v1.OpenSessionResponse\x12O\n\x0c\x43loseSession\x12\x1e.tocsin.v1.CloseSessionRequest\x1a\x1f.tocsin.v1.CloseSessionResponse\x12[\n\x10ListAccessEvents\x12\".tocsin.v1.ListAccessEventsRequest\x1a#.tocsin.v1.ListAccessEventsResponse\x12=\n\x06SignIn\x12\x18.tocsin.v1.SignInRequest\x1a\x19.tocsin.v1.SignInResponse\x12L\n\x0bListIssuers\x12\x1d.tocsin.v1.ListIssuersRequest\x1a\x1e.tocsin.v1.ListIssuersResponse\x12O\n\x0cListSessions\x12\x1e.tocsin.v1.ListSessionsRequest\x1a\x1f.tocsin.v1.ListSessionsResponse\x12L\n\x0b\x45ndSessions\x12\x1d.tocsin.v1.EndSessionsRequest\x1a\x1e.tocsin.v1.EndSessionsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tocsin.v1.access_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_BINDING_CLAIMSENTRY']._loaded_options = None
+  _globals['_BINDING_CLAIMSENTRY']._serialized_options = b'8\001'
   _globals['_PRINCIPAL']._serialized_start=70
   _globals['_PRINCIPAL']._serialized_end=110
   _globals['_NAMESPACEPOLICY']._serialized_start=113
@@ -39,39 +41,65 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TOKEN']._serialized_start=475
   _globals['_TOKEN']._serialized_end=720
   _globals['_ACCESSEVENT']._serialized_start=723
-  _globals['_ACCESSEVENT']._serialized_end=929
-  _globals['_WHOAMIREQUEST']._serialized_start=931
-  _globals['_WHOAMIREQUEST']._serialized_end=946
-  _globals['_WHOAMIRESPONSE']._serialized_start=949
-  _globals['_WHOAMIRESPONSE']._serialized_end=1144
-  _globals['_APPLYACCESSREQUEST']._serialized_start=1147
-  _globals['_APPLYACCESSREQUEST']._serialized_end=1383
-  _globals['_APPLYACCESSRESPONSE']._serialized_start=1385
-  _globals['_APPLYACCESSRESPONSE']._serialized_end=1449
-  _globals['_LISTACCESSREQUEST']._serialized_start=1451
-  _globals['_LISTACCESSREQUEST']._serialized_end=1525
-  _globals['_LISTACCESSRESPONSE']._serialized_start=1528
-  _globals['_LISTACCESSRESPONSE']._serialized_end=1697
-  _globals['_PLANACCESSREQUEST']._serialized_start=1699
-  _globals['_PLANACCESSREQUEST']._serialized_end=1718
-  _globals['_PLANACCESSRESPONSE']._serialized_start=1720
-  _globals['_PLANACCESSRESPONSE']._serialized_end=1788
-  _globals['_REVOKETOKENREQUEST']._serialized_start=1790
-  _globals['_REVOKETOKENREQUEST']._serialized_end=1842
-  _globals['_REVOKETOKENRESPONSE']._serialized_start=1844
-  _globals['_REVOKETOKENRESPONSE']._serialized_end=1898
-  _globals['_OPENSESSIONREQUEST']._serialized_start=1900
-  _globals['_OPENSESSIONREQUEST']._serialized_end=1936
-  _globals['_OPENSESSIONRESPONSE']._serialized_start=1938
-  _globals['_OPENSESSIONRESPONSE']._serialized_end=1992
-  _globals['_CLOSESESSIONREQUEST']._serialized_start=1994
-  _globals['_CLOSESESSIONREQUEST']._serialized_end=2015
-  _globals['_CLOSESESSIONRESPONSE']._serialized_start=2017
-  _globals['_CLOSESESSIONRESPONSE']._serialized_end=2039
-  _globals['_LISTACCESSEVENTSREQUEST']._serialized_start=2042
-  _globals['_LISTACCESSEVENTSREQUEST']._serialized_end=2179
-  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_start=2181
-  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_end=2247
-  _globals['_ACCESSSERVICE']._serialized_start=2250
-  _globals['_ACCESSSERVICE']._serialized_end=2886
+  _globals['_ACCESSEVENT']._serialized_end=951
+  _globals['_WHOAMIREQUEST']._serialized_start=953
+  _globals['_WHOAMIREQUEST']._serialized_end=968
+  _globals['_WHOAMIRESPONSE']._serialized_start=971
+  _globals['_WHOAMIRESPONSE']._serialized_end=1209
+  _globals['_APPLYACCESSREQUEST']._serialized_start=1212
+  _globals['_APPLYACCESSREQUEST']._serialized_end=1486
+  _globals['_APPLYACCESSRESPONSE']._serialized_start=1488
+  _globals['_APPLYACCESSRESPONSE']._serialized_end=1552
+  _globals['_LISTACCESSREQUEST']._serialized_start=1554
+  _globals['_LISTACCESSREQUEST']._serialized_end=1628
+  _globals['_LISTACCESSRESPONSE']._serialized_start=1631
+  _globals['_LISTACCESSRESPONSE']._serialized_end=1838
+  _globals['_PLANACCESSREQUEST']._serialized_start=1840
+  _globals['_PLANACCESSREQUEST']._serialized_end=1859
+  _globals['_PLANACCESSRESPONSE']._serialized_start=1861
+  _globals['_PLANACCESSRESPONSE']._serialized_end=1929
+  _globals['_REVOKETOKENREQUEST']._serialized_start=1931
+  _globals['_REVOKETOKENREQUEST']._serialized_end=1983
+  _globals['_REVOKETOKENRESPONSE']._serialized_start=1985
+  _globals['_REVOKETOKENRESPONSE']._serialized_end=2039
+  _globals['_OPENSESSIONREQUEST']._serialized_start=2041
+  _globals['_OPENSESSIONREQUEST']._serialized_end=2077
+  _globals['_OPENSESSIONRESPONSE']._serialized_start=2079
+  _globals['_OPENSESSIONRESPONSE']._serialized_end=2133
+  _globals['_CLOSESESSIONREQUEST']._serialized_start=2135
+  _globals['_CLOSESESSIONREQUEST']._serialized_end=2156
+  _globals['_CLOSESESSIONRESPONSE']._serialized_start=2158
+  _globals['_CLOSESESSIONRESPONSE']._serialized_end=2180
+  _globals['_LISTACCESSEVENTSREQUEST']._serialized_start=2183
+  _globals['_LISTACCESSEVENTSREQUEST']._serialized_end=2320
+  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_start=2322
+  _globals['_LISTACCESSEVENTSRESPONSE']._serialized_end=2388
+  _globals['_BINDING']._serialized_start=2391
+  _globals['_BINDING']._serialized_end=2555
+  _globals['_BINDING_CLAIMSENTRY']._serialized_start=2510
+  _globals['_BINDING_CLAIMSENTRY']._serialized_end=2555
+  _globals['_BOUNDROLES']._serialized_start=2557
+  _globals['_BOUNDROLES']._serialized_end=2601
+  _globals['_SIGNINSESSION']._serialized_start=2604
+  _globals['_SIGNINSESSION']._serialized_end=2827
+  _globals['_ISSUER']._serialized_start=2829
+  _globals['_ISSUER']._serialized_end=2933
+  _globals['_SIGNINREQUEST']._serialized_start=2935
+  _globals['_SIGNINREQUEST']._serialized_end=3006
+  _globals['_SIGNINRESPONSE']._serialized_start=3008
+  _globals['_SIGNINRESPONSE']._serialized_end=3067
+  _globals['_LISTISSUERSREQUEST']._serialized_start=3069
+  _globals['_LISTISSUERSREQUEST']._serialized_end=3104
+  _globals['_LISTISSUERSRESPONSE']._serialized_start=3106
+  _globals['_LISTISSUERSRESPONSE']._serialized_end=3163
+  _globals['_LISTSESSIONSREQUEST']._serialized_start=3165
+  _globals['_LISTSESSIONSREQUEST']._serialized_end=3225
+  _globals['_LISTSESSIONSRESPONSE']._serialized_start=3227
+  _globals['_LISTSESSIONSRESPONSE']._serialized_end=3318
+  _globals['_ENDSESSIONSREQUEST']._serialized_start=3320
+  _globals['_ENDSESSIONSREQUEST']._serialized_end=3389
+  _globals['_ENDSESSIONSRESPONSE']._serialized_start=3391
+  _globals['_ENDSESSIONSRESPONSE']._serialized_end=3427
+  _globals['_ACCESSSERVICE']._serialized_start=3430
+  _globals['_ACCESSSERVICE']._serialized_end=4366
 # @@protoc_insertion_point(module_scope)

@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class AccessServiceStub(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     def __init__(self, channel):
@@ -76,11 +77,32 @@ class AccessServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_access__pb2.ListAccessEventsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_access__pb2.ListAccessEventsResponse.FromString,
                 _registered_method=True)
+        self.SignIn = channel.unary_unary(
+                '/tocsin.v1.AccessService/SignIn',
+                request_serializer=tocsin_dot_v1_dot_access__pb2.SignInRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_access__pb2.SignInResponse.FromString,
+                _registered_method=True)
+        self.ListIssuers = channel.unary_unary(
+                '/tocsin.v1.AccessService/ListIssuers',
+                request_serializer=tocsin_dot_v1_dot_access__pb2.ListIssuersRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_access__pb2.ListIssuersResponse.FromString,
+                _registered_method=True)
+        self.ListSessions = channel.unary_unary(
+                '/tocsin.v1.AccessService/ListSessions',
+                request_serializer=tocsin_dot_v1_dot_access__pb2.ListSessionsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_access__pb2.ListSessionsResponse.FromString,
+                _registered_method=True)
+        self.EndSessions = channel.unary_unary(
+                '/tocsin.v1.AccessService/EndSessions',
+                request_serializer=tocsin_dot_v1_dot_access__pb2.EndSessionsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_access__pb2.EndSessionsResponse.FromString,
+                _registered_method=True)
 
 
 class AccessServiceServicer(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     def WhoAmI(self, request, context):
@@ -98,7 +120,7 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListAccess(self, request, context):
-        """Lists namespace policies, then principals, then tokens.
+        """Lists namespace policies, then principals, tokens and bindings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -135,6 +157,34 @@ class AccessServiceServicer(object):
 
     def ListAccessEvents(self, request, context):
         """Reads the access log.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SignIn(self, request, context):
+        """Trades an OpenID Connect ID token for a session with the roles that bindings give it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListIssuers(self, request, context):
+        """Lists the OpenID Connect issuers in this node's cluster file.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSessions(self, request, context):
+        """Lists the active sessions that SignIn opened.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndSessions(self, request, context):
+        """Ends sessions that SignIn opened, and closes their streams.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,6 +233,26 @@ def add_AccessServiceServicer_to_server(servicer, server):
                     request_deserializer=tocsin_dot_v1_dot_access__pb2.ListAccessEventsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_access__pb2.ListAccessEventsResponse.SerializeToString,
             ),
+            'SignIn': grpc.unary_unary_rpc_method_handler(
+                    servicer.SignIn,
+                    request_deserializer=tocsin_dot_v1_dot_access__pb2.SignInRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_access__pb2.SignInResponse.SerializeToString,
+            ),
+            'ListIssuers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListIssuers,
+                    request_deserializer=tocsin_dot_v1_dot_access__pb2.ListIssuersRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_access__pb2.ListIssuersResponse.SerializeToString,
+            ),
+            'ListSessions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSessions,
+                    request_deserializer=tocsin_dot_v1_dot_access__pb2.ListSessionsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_access__pb2.ListSessionsResponse.SerializeToString,
+            ),
+            'EndSessions': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndSessions,
+                    request_deserializer=tocsin_dot_v1_dot_access__pb2.EndSessionsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_access__pb2.EndSessionsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'tocsin.v1.AccessService', rpc_method_handlers)
@@ -192,8 +262,9 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AccessService(object):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     @staticmethod
@@ -402,6 +473,114 @@ class AccessService(object):
             '/tocsin.v1.AccessService/ListAccessEvents',
             tocsin_dot_v1_dot_access__pb2.ListAccessEventsRequest.SerializeToString,
             tocsin_dot_v1_dot_access__pb2.ListAccessEventsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SignIn(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.AccessService/SignIn',
+            tocsin_dot_v1_dot_access__pb2.SignInRequest.SerializeToString,
+            tocsin_dot_v1_dot_access__pb2.SignInResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListIssuers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.AccessService/ListIssuers',
+            tocsin_dot_v1_dot_access__pb2.ListIssuersRequest.SerializeToString,
+            tocsin_dot_v1_dot_access__pb2.ListIssuersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSessions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.AccessService/ListSessions',
+            tocsin_dot_v1_dot_access__pb2.ListSessionsRequest.SerializeToString,
+            tocsin_dot_v1_dot_access__pb2.ListSessionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndSessions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.AccessService/EndSessions',
+            tocsin_dot_v1_dot_access__pb2.EndSessionsRequest.SerializeToString,
+            tocsin_dot_v1_dot_access__pb2.EndSessionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -31,8 +31,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class AccessServiceStub:
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     @_typing.overload
@@ -44,7 +45,7 @@ class AccessServiceStub:
     ApplyAccess: _grpc.UnaryUnaryMultiCallable[_access_pb2.ApplyAccessRequest, _access_pb2.ApplyAccessResponse]
     """Stores principals, namespace policies and tokens, all or nothing."""
     ListAccess: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListAccessRequest, _access_pb2.ListAccessResponse]
-    """Lists namespace policies, then principals, then tokens."""
+    """Lists namespace policies, then principals, tokens and bindings."""
     PlanAccess: _grpc.UnaryUnaryMultiCallable[_access_pb2.PlanAccessRequest, _access_pb2.PlanAccessResponse]
     """Finds the grants that existing jobs, unfinished runs and fences lack."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
@@ -57,11 +58,20 @@ class AccessServiceStub:
     """Ends the session whose token made this call."""
     ListAccessEvents: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListAccessEventsRequest, _access_pb2.ListAccessEventsResponse]
     """Reads the access log."""
+    SignIn: _grpc.UnaryUnaryMultiCallable[_access_pb2.SignInRequest, _access_pb2.SignInResponse]
+    """Trades an OpenID Connect ID token for a session with the roles that bindings give it."""
+    ListIssuers: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListIssuersRequest, _access_pb2.ListIssuersResponse]
+    """Lists the OpenID Connect issuers in this node's cluster file."""
+    ListSessions: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListSessionsRequest, _access_pb2.ListSessionsResponse]
+    """Lists the active sessions that SignIn opened."""
+    EndSessions: _grpc.UnaryUnaryMultiCallable[_access_pb2.EndSessionsRequest, _access_pb2.EndSessionsResponse]
+    """Ends sessions that SignIn opened, and closes their streams."""
 
 @_typing.type_check_only
 class AccessServiceAsyncStub(AccessServiceStub):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -70,7 +80,7 @@ class AccessServiceAsyncStub(AccessServiceStub):
     ApplyAccess: _aio.UnaryUnaryMultiCallable[_access_pb2.ApplyAccessRequest, _access_pb2.ApplyAccessResponse]  # type: ignore[assignment]
     """Stores principals, namespace policies and tokens, all or nothing."""
     ListAccess: _aio.UnaryUnaryMultiCallable[_access_pb2.ListAccessRequest, _access_pb2.ListAccessResponse]  # type: ignore[assignment]
-    """Lists namespace policies, then principals, then tokens."""
+    """Lists namespace policies, then principals, tokens and bindings."""
     PlanAccess: _aio.UnaryUnaryMultiCallable[_access_pb2.PlanAccessRequest, _access_pb2.PlanAccessResponse]  # type: ignore[assignment]
     """Finds the grants that existing jobs, unfinished runs and fences lack."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
@@ -83,10 +93,19 @@ class AccessServiceAsyncStub(AccessServiceStub):
     """Ends the session whose token made this call."""
     ListAccessEvents: _aio.UnaryUnaryMultiCallable[_access_pb2.ListAccessEventsRequest, _access_pb2.ListAccessEventsResponse]  # type: ignore[assignment]
     """Reads the access log."""
+    SignIn: _aio.UnaryUnaryMultiCallable[_access_pb2.SignInRequest, _access_pb2.SignInResponse]  # type: ignore[assignment]
+    """Trades an OpenID Connect ID token for a session with the roles that bindings give it."""
+    ListIssuers: _aio.UnaryUnaryMultiCallable[_access_pb2.ListIssuersRequest, _access_pb2.ListIssuersResponse]  # type: ignore[assignment]
+    """Lists the OpenID Connect issuers in this node's cluster file."""
+    ListSessions: _aio.UnaryUnaryMultiCallable[_access_pb2.ListSessionsRequest, _access_pb2.ListSessionsResponse]  # type: ignore[assignment]
+    """Lists the active sessions that SignIn opened."""
+    EndSessions: _aio.UnaryUnaryMultiCallable[_access_pb2.EndSessionsRequest, _access_pb2.EndSessionsResponse]  # type: ignore[assignment]
+    """Ends sessions that SignIn opened, and closes their streams."""
 
 class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
-    """WhoAmI, OpenSession and CloseSession accept any valid token. The other methods need `admin`,
-    except that an `owner` may apply, list and revoke the principals and tokens of its namespace.
+    """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
+    The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
+    and tokens of its namespace.
     """
 
     @_abc_1.abstractmethod
@@ -111,7 +130,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.ListAccessRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.ListAccessResponse, _abc.Awaitable[_access_pb2.ListAccessResponse]]:
-        """Lists namespace policies, then principals, then tokens."""
+        """Lists namespace policies, then principals, tokens and bindings."""
 
     @_abc_1.abstractmethod
     def PlanAccess(
@@ -154,5 +173,37 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.ListAccessEventsResponse, _abc.Awaitable[_access_pb2.ListAccessEventsResponse]]:
         """Reads the access log."""
+
+    @_abc_1.abstractmethod
+    def SignIn(
+        self,
+        request: _access_pb2.SignInRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.SignInResponse, _abc.Awaitable[_access_pb2.SignInResponse]]:
+        """Trades an OpenID Connect ID token for a session with the roles that bindings give it."""
+
+    @_abc_1.abstractmethod
+    def ListIssuers(
+        self,
+        request: _access_pb2.ListIssuersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.ListIssuersResponse, _abc.Awaitable[_access_pb2.ListIssuersResponse]]:
+        """Lists the OpenID Connect issuers in this node's cluster file."""
+
+    @_abc_1.abstractmethod
+    def ListSessions(
+        self,
+        request: _access_pb2.ListSessionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.ListSessionsResponse, _abc.Awaitable[_access_pb2.ListSessionsResponse]]:
+        """Lists the active sessions that SignIn opened."""
+
+    @_abc_1.abstractmethod
+    def EndSessions(
+        self,
+        request: _access_pb2.EndSessionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.EndSessionsResponse, _abc.Awaitable[_access_pb2.EndSessionsResponse]]:
+        """Ends sessions that SignIn opened, and closes their streams."""
 
 def add_AccessServiceServicer_to_server(servicer: AccessServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

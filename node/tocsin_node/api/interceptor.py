@@ -100,6 +100,8 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             request = None
             try:
                 context = await self._admit(method, call, streaming=False)
+                if method.permission.public:
+                    self._guard.limit_public(len(data), context)
                 request = _decode(parse, data)
                 response = await self._router.route(method, handler, request, context)
             except Exception as error:

@@ -10,6 +10,7 @@ from starlette.applications import Starlette
 
 from tocsin._transport.addresses import is_address, is_loopback, join_address, split_address
 from tocsin._transport.channel import resolve
+from tocsin._transport.oidc import apps_of
 from tocsin.cli._files import BadInput
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
 from tocsin_node.web import serving
@@ -69,6 +70,7 @@ def web(
     if cert is None and not is_loopback(listen):
         raise BadInput(f"listening on {listen} needs --cert, because users send their tokens")
     host, port = split_address(listen)
+    apps = apps_of(file.current()) if file else []
     options = WebSettings(
         endpoints=nodes,
         listen=listen,
@@ -76,6 +78,7 @@ def web(
         ca=(lambda: file.current().ca.encode()) if file else None,  # noqa: PLW0108 - reloads
         server_name=file.current().server_name if file else "",
         hosts=frozenset(name.lower() for name in (host, *hosts)),
+        issuers={each.name: (each, None) for each in apps if not each.workload},
         tls=cert is not None,
         browser_certificate=(cert, key or cert) if cert else None,
     )
@@ -83,7 +86,7 @@ def web(
 
     def announce(app: Starlette) -> None:
         click.echo(f"Dashboard: {url}")
-        if file is not None and is_private:
+        if file is not None and file.current().token and is_private:
             click.echo(f"One-time login: {url}{app.state.links.issue(file.current().token)}")
 
     try:

@@ -15,6 +15,7 @@ TOCSIN_DATA_DIR=/var/lib/tocsin, TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'. Who t
 """
 
 from tocsin_node.config._errors import ConfigError, UnknownNode
+from tocsin_node.config._issuers import IssuerConfig
 from tocsin_node.config._loading import REQUIRED_KEYS, load, load_auth, parse
 from tocsin_node.config._model import Config
 from tocsin_node.config._nodes import parse_node
@@ -41,6 +42,7 @@ __all__ = [
     "Bounded",
     "Config",
     "ConfigError",
+    "IssuerConfig",
     "LeasesConfig",
     "LimitsConfig",
     "LogConfig",

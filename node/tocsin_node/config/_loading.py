@@ -11,6 +11,7 @@ from tocsin._input.documents import read, with_lines
 from tocsin._input.files import FileError, read_text
 from tocsin._input.tree import Fault, Tree, shown
 from tocsin_node.config._errors import ConfigError, SectionT, unknown_key, validated
+from tocsin_node.config._issuers import read_issuers
 from tocsin_node.config._model import SCHEMA_VERSION, Config
 from tocsin_node.config._nodes import read_nodes
 from tocsin_node.config._sections import (
@@ -42,7 +43,7 @@ REQUIRED_KEYS = {
     "data_dir": "Directory for the log and snapshots, absolute or relative to this file. "
     "Each node uses `data_dir/<id>`.",
 }
-_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS, "auth")
+_TOP_KEYS = (*REQUIRED_KEYS, *SECTIONS, "auth", "issuers")
 
 
 def load(path: str | os.PathLike[str], env: Mapping[str, str] = os.environ) -> Config:
@@ -107,6 +108,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     log = _section(tree, "log", LogConfig, faults)
     metrics = _section(tree, "metrics", MetricsConfig, faults)
     auth = _auth(tree["auth"], faults) if "auth" in tree else None
+    issuers = read_issuers(tree.get("issuers"), faults, secured="auth" in tree)
     if auth is not None and raft.certs is None and not faults:
         # Otherwise each host would create its own CA, and no two nodes would trust each other.
         expected = "the certificate folder, which auth requires; see tocsin cluster init"
@@ -138,6 +140,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         limits=limits,
         log=log,
         auth=auth,
+        issuers=issuers,
         web=web,
         metrics=metrics,
     )

@@ -8,6 +8,7 @@ from typing import Any
 
 from tocsin._transport.addresses import split_address
 from tocsin_node.config._errors import UnknownNode
+from tocsin_node.config._issuers import IssuerConfig
 from tocsin_node.config._sections import (
     SECTIONS,
     AuthConfig,
@@ -45,6 +46,7 @@ class Config:
     limits: LimitsConfig
     log: LogConfig
     auth: AuthConfig | None = None
+    issuers: tuple[IssuerConfig, ...] = ()
     web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
 
@@ -97,6 +99,7 @@ class Config:
             "data_dir": str(self.data_dir),
             **{name: getattr(self, name).as_file() for name in SECTIONS},
             **({"auth": self.auth.as_file()} if self.auth else {}),
+            **({"issuers": [each.as_file() for each in self.issuers]} if self.issuers else {}),
         }
 
     def hosts(self) -> dict[str, list[str]]:

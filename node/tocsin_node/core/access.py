@@ -9,6 +9,9 @@ from tocsin_node.core.model import Record
 
 ROOT = "root"  # the principal of the tokens in `auth.admins`
 TOKEN_ID_LENGTH = 16
+SIGNED_IN_PREFIX = "oidc:"  # of the principals of single sign-on
+PLACEHOLDER = "{namespace}"  # in a binding
+GROUP = ""  # in a binding, stands for the claim in which its issuer lists groups
 
 
 def team_of(principal: str) -> str:
@@ -77,6 +80,49 @@ class NamespacePolicy(Record, frozen=True):
         return resource.startswith((f"{self.name}/", *self.fence_prefixes))
 
 
+class Binding(Record, frozen=True):
+    """Gives roles to the ID tokens of an issuer that meet all its conditions."""
+
+    name: str
+    issuer: str
+    conditions: tuple[tuple[str, str], ...]  # sorted claims and values; the claim GROUP is special
+    roles: tuple[str, ...]  # sorted
+    revision: int = 0  # log index of its last change
+
+    @property
+    def pattern(self) -> tuple[str, str] | None:
+        """The condition that contains PLACEHOLDER."""
+        return next((each for each in self.conditions if PLACEHOLDER in each[1]), None)
+
+
+class BoundRoles(Record, frozen=True):
+    """The roles that one revision of a binding gave a session."""
+
+    binding: str
+    revision: int
+    roles: tuple[str, ...]
+
+
+class SignInSession(Record, frozen=True):
+    """A session of single sign-on. It holds its own roles, and its principal has no record."""
+
+    sha256: str
+    principal: str
+    display_name: str
+    issuer: str
+    bound: tuple[BoundRoles, ...]
+    create_time_ms: int = 0
+    expire_time_ms: int = 0
+
+    @property
+    def id(self) -> str:
+        return self.sha256[:TOKEN_ID_LENGTH]
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        return tuple(sorted({role for each in self.bound for role in each.roles}))
+
+
 class Actor(Record, frozen=True):
     """Who sent a request, and through which RPC."""
 
@@ -97,3 +143,4 @@ class AccessEvent(Record, frozen=True):
     action: str
     target: str
     administrative: bool
+    display_name: Annotated[str, Since(6)] = ""

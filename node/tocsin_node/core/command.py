@@ -13,7 +13,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from tocsin_node.core.access import Actor, NamespacePolicy, Principal, Token
+from tocsin_node.core.access import Actor, Binding, NamespacePolicy, Principal, SignInSession, Token
 from tocsin_node.core.compat import Since, required_schema, trimmed
 from tocsin_node.core.model import (
     RELEASED_EVENTS,
@@ -639,6 +639,7 @@ class ApplyAccess(Command, frozen=True, tag=61):
     prune: bool = False  # remove or revoke everything that is not listed
     reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
     by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
+    bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # one without roles is removed
 
 
 class RevokeToken(Command, frozen=True, tag=62):
@@ -665,6 +666,29 @@ class CloseSession(Command, frozen=True, tag=64):
 
     request: RequestKey
     name: str  # the id of the session's token
+
+
+class SignIn(Command, frozen=True, tag=120):
+    """Opens a session for an ID token that the leader has verified. It carries no part of it."""
+
+    schema: ClassVar[int] = 6
+
+    session: SignInSession
+    duration_ms: int
+
+
+class EndSessions(Command, frozen=True, tag=121):
+    """Ends the sessions of single sign-on that match both fields. An empty field matches all."""
+
+    schema: ClassVar[int] = 6
+
+    request: RequestKey
+    who: str  # a session's id, a principal or a display name
+    issuer: str = ""
+
+    @property
+    def name(self) -> str:
+        return " ".join(filter(None, (self.who, self.issuer and f"issuer {self.issuer}")))
 
 
 class RecordAction(Command, frozen=True, tag=65):
@@ -730,6 +754,8 @@ AnyCommand = (
     | RevokeToken
     | OpenSession
     | CloseSession
+    | SignIn
+    | EndSessions
     | RecordAction
 )
 

@@ -43,6 +43,7 @@ from tocsin_node.core.command import (
     DeleteJob,
     EnableAuth,
     EndBackfill,
+    EndSessions,
     EndWide,
     Expire,
     FailUnmet,
@@ -72,6 +73,7 @@ from tocsin_node.core.command import (
     SetGate,
     SettleJob,
     SetZones,
+    SignIn,
     SweepRuns,
     TriggerJob,
     UpdateJob,
@@ -97,6 +99,7 @@ from tocsin_node.core.rules import (
     overdue,
     reruns,
     runs,
+    sign_ins,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -254,6 +257,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     RevokeToken: access.revoke_token,
     OpenSession: access.open_session,
     CloseSession: access.close_session,
+    SignIn: sign_ins.sign_in,
+    EndSessions: sign_ins.end_sessions,
     RecordAction: lambda state, command: Applied(),
 }
 

@@ -14,7 +14,14 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
+from tocsin_node.core.access import (
+    AccessEvent,
+    Binding,
+    NamespacePolicy,
+    Principal,
+    SignInSession,
+    Token,
+)
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import trimmed
 from tocsin_node.core.model import (
@@ -814,6 +821,18 @@ _TABLES = (
         _load_reported,
     ),
     _Table("alarms", Alarm, lambda state: state.alarms.values(), _load_alarm),
+    _Table(
+        "bindings",
+        Binding,
+        lambda state: state.access.sign_ins.bindings.values(),
+        lambda state, binding: state.access.sign_ins.put_binding(binding),
+    ),
+    _Table(
+        "sign_ins",
+        SignInSession,
+        lambda state: state.access.sign_ins.sessions.values(),
+        lambda state, session: state.access.sign_ins.put_session(session),
+    ),
 )
 
 _LOADERS: dict[str, _Loader] = {

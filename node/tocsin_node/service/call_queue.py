@@ -41,7 +41,8 @@ class CallQueue:
         self._queued = NodeLimit(replica, shares.QUEUED_REQUESTS, QUEUED_MAX)
 
     def wrap(self, method: Method, handler: UnaryHandler) -> UnaryHandler:
-        if method.name.startswith(_NEVER_QUEUED):
+        # A sign-in may wait for its issuer, and must not hold a slot meanwhile.
+        if method.name.startswith(_NEVER_QUEUED) or method.permission.public:
             return handler
 
         async def queued(request: Message, context: CallContext) -> Message:

@@ -180,6 +180,10 @@ _ROWS = (
     Method("AccessService/OpenSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
     Method("AccessService/CloseSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
     Method("AccessService/ListAccessEvents", Effect.READ, Route.LOCAL_IF_STALE_OK, p.ADMIN),
+    Method("AccessService/SignIn", Effect.WRITE, Route.LEADER, p.PUBLIC),
+    Method("AccessService/ListIssuers", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method("AccessService/ListSessions", Effect.READ, Route.LEADER, p.ADMIN),
+    Method("AccessService/EndSessions", Effect.WRITE, Route.LEADER, p.ADMIN),
 )
 
 METHODS: Mapping[str, Method] = {method.path: method for method in _ROWS}

@@ -72,4 +72,5 @@ class Services:
         self.overview.close()
         self.stalls.close()
         self.usage.close()
+        self.access.issuers.close()
         await self.runs.close()

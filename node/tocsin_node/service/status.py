@@ -111,6 +111,9 @@ ANSWERS: Mapping[str, Answer] = {
     # Access control.
     "UNAUTHENTICATED": Answer(code_pb2.UNAUTHENTICATED, _nothing),
     "PERMISSION_DENIED": Answer(code_pb2.PERMISSION_DENIED, _nothing),
+    "SIGN_IN_REFUSED": Answer(code_pb2.PERMISSION_DENIED, _nothing),
+    "NO_ROLE": Answer(code_pb2.PERMISSION_DENIED, _nothing),
+    "ISSUER_UNAVAILABLE": Answer(code_pb2.UNAVAILABLE, _nothing),
     "ACCESS_CHANGED": Answer(code_pb2.UNAVAILABLE, _nothing),
     "TOKEN_SUSPENDED": Answer(code_pb2.UNAVAILABLE, _retry_after(OVERLOAD_RETRY_MS)),
     "AUTH_NOT_CONFIGURED": Answer(code_pb2.UNAVAILABLE, _nothing),

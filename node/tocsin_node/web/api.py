@@ -18,6 +18,8 @@ from starlette.routing import Route
 
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, InvalidArgument
+from tocsin_node.service.access.guard import PUBLIC_BYTES_MAX
+from tocsin_node.service.methods import METHODS
 from tocsin_node.web import events, guards, openapi
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
@@ -28,8 +30,10 @@ ERROR_LENGTH_MAX = 600
 
 async def _call(method: MethodDescriptor, request: Request) -> Response:
     backend: Backend = request.app.state.backend
-    token = token_of(request)
-    message = _parse(await guards.read_object(request), method.input_type)
+    is_public = METHODS[f"/{method.containing_service.full_name}/{method.name}"].permission.public
+    token = "" if is_public else token_of(request)
+    limit_bytes = PUBLIC_BYTES_MAX if is_public else guards.BODY_BYTES_MAX
+    message = _parse(await guards.read_object(request, limit_bytes), method.input_type)
     if method.server_streaming:
         message.from_revision = events.last_position(request) or message.from_revision
         return await events.stream(_watch(backend, token, message))

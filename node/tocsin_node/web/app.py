@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 from tocsin.errors import ApiError
 from tocsin_node.runlogs.membership import NodeLink
-from tocsin_node.web import api, logs, pages, sessions
+from tocsin_node.web import api, logs, pages, sessions, sign_in
 from tocsin_node.web.backend import Backend
 from tocsin_node.web.errors import error_response
 from tocsin_node.web.guards import HEALTH_PATH, Guards
@@ -29,6 +29,7 @@ def create_app(settings: Settings) -> Starlette:
         routes=[
             Route(HEALTH_PATH, _health, methods=["GET", "OPTIONS"]),
             *sessions.ROUTES,
+            *sign_in.ROUTES,
             *logs.ROUTES,
             *api.ROUTES,
             *pages.ROUTES,
@@ -40,6 +41,7 @@ def create_app(settings: Settings) -> Starlette:
     app.state.settings = settings
     app.state.backend = Backend(settings)
     app.state.links = sessions.LoginLinks()
+    app.state.providers = sign_in.connections(settings)
     app.state.node_link = NodeLink()
     app.state.log_followers = logs.Followers()
     app.state.quorum = Quorum()

@@ -27,6 +27,7 @@ from tocsin_node.runtime.turns import Turns
 from tocsin_node.web.settings import Settings
 
 CALLS_MAX = 16
+SIGN_INS_MAX = 32
 TIMEOUT_S = 10.0
 DISCOVER_EVERY_S = 10.0
 
@@ -41,6 +42,8 @@ class Backend:
         self._slots = Turns(CALLS_MAX)  # by token
         self._leader = _SharedPool(settings, self._slots)
         self._followers = _FollowerPool(settings, self._slots)
+        # A sign-in may wait for its issuer, so it must not take the slots of other calls.
+        self._sign_ins = _SharedPool(settings, Turns(SIGN_INS_MAX))
 
     @property
     def nodes(self) -> dict[str, str]:
@@ -58,6 +61,9 @@ class Backend:
         """Makes a unary call, with retries. `follower` or `stale_ok` sends it to a follower."""
         stale_ok = node is None and getattr(request, "stale_ok", follower)
         pool = self._followers if stale_ok else self._leader
+        if isinstance(request, access_pb2.SignInRequest):
+            pool = self._sign_ins
+            pool.nodes.update(self.nodes)
         with _acting_as(token):
             method = _method(request.DESCRIPTOR)
             response = await pool.call(method, request, within=within, node=node)
@@ -84,6 +90,7 @@ class Backend:
     async def aclose(self) -> None:
         await self._leader.close()
         await self._followers.close()
+        await self._sign_ins.close()
 
     @contextlib.asynccontextmanager
     async def _slot(self, token: str) -> AsyncIterator[None]:
@@ -114,7 +121,7 @@ class _SharedPool(Pool):
 
     async def follow_members(self) -> None:
         """Learns of added and removed nodes. That needs a token, so it follows a user's call."""
-        if self._read_ca and time.monotonic() >= self._discover_at:
+        if self._read_ca and _token.get() and time.monotonic() >= self._discover_at:
             self._discover_at = time.monotonic() + DISCOVER_EVERY_S
             async with self._slots.slot(_token.get()):
                 await self._discover()

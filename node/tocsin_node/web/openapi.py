@@ -111,6 +111,7 @@ def _operation(method: MethodDescriptor, schemas: Json) -> Json:
         "tags": [service],
         **_described(f"{service}Stub.{method.name}"),
         **({"x-stream": True} if method.server_streaming else {}),
+        **({"security": []} if method.name == "SignIn" else {}),
         "requestBody": {"required": True, "content": request},
         "responses": {"200": success, "default": _FAILURE},
     }

@@ -44,8 +44,15 @@ def bearer_of(request: Request) -> str | None:
     return bearer.strip() if scheme.lower() == "bearer" else None
 
 
-def cookie_of(request: Request) -> str | None:
-    return request.cookies.get(_cookie_name(request))
+def cookie_of(request: Request, *, suffix: str = "") -> str | None:
+    return request.cookies.get(_cookie_name(request) + suffix)
+
+
+def set_cookie(
+    request: Request, response: Response, value: str, seconds: int, *, suffix: str = ""
+) -> None:
+    name, secure = _cookie_name(request) + suffix, guards.is_https(request)
+    response.set_cookie(name, value, seconds, secure=secure, httponly=True)
 
 
 async def call(request: Request, message: Message, **options: Any) -> Any:
@@ -106,8 +113,7 @@ async def _create_link(request: Request) -> Response:
 
 def _with_cookie(request: Request, value: str, seconds: int) -> Response:
     response = JSONResponse({})
-    secure = guards.is_https(request)
-    response.set_cookie(_cookie_name(request), value, seconds, secure=secure, httponly=True)
+    set_cookie(request, response, value, seconds)
     return response
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
+from tocsin._transport.oidc import App
 from tocsin_node.config import Config
 from tocsin_node.security.reloading import NodeCertificates
 
@@ -20,6 +21,7 @@ class Settings:
         server_name: the TLS name for the credential files that users download, if not the default.
         hosts: names accepted in the Host header, in addition to loopback.
         browser_certificate: the certificate and key files that browsers are served.
+        issuers: by name, the providers through which people sign in, each with its CA file.
         config, node_id, certificates: of the node that started this process, if one did.
     """
 
@@ -31,6 +33,7 @@ class Settings:
     hosts: frozenset[str] = frozenset()
     tls: bool = False
     browser_certificate: tuple[Path, Path] | None = None
+    issuers: Mapping[str, tuple[App, str | None]] = field(default_factory=dict)
     config: Config | None = None
     node_id: str = ""
     certificates: NodeCertificates | None = None
@@ -54,6 +57,11 @@ class Settings:
             browser_certificate=(
                 (folder / web.cert, folder / (web.key or web.cert)) if web.cert else None
             ),
+            issuers={
+                each.name: (each.app, str(folder / each.ca) if each.ca else None)
+                for each in config.issuers
+                if not each.workload
+            },
             config=config,
             node_id=node_id,
             certificates=certificates,

@@ -17,7 +17,8 @@ ROLES = (*TEAM, "worker:red", "monitor", "backup", "")
 ALLOWED = {
     method: roles
     for roles, methods in {
-        ROLES: "WhoAmI GetStatus RequireSchema ListEndpoints OpenSession CloseSession",
+        ROLES: """WhoAmI GetStatus RequireSchema ListEndpoints OpenSession CloseSession
+            ListIssuers SignIn""",
         TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline ExportRuns""",
@@ -35,7 +36,7 @@ ALLOWED = {
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             TrustClock PreviewTzdata ApplyTzdata PlanAccess
-            ListAccessEvents AddMember RemoveMember""",
+            ListAccessEvents AddMember RemoveMember ListSessions EndSessions""",
     }.items()
     for method in methods.split()
 }
@@ -68,7 +69,8 @@ async def test_invalid_tokens_are_rejected_everywhere(teams_on_three, monkeypatc
     for node in (teams.leader, (await teams.cluster.followers())[0]):
         for word, secret in secrets.items():
             user = teams.holder(secret, node)
-            for method in RPCS:
+            assert (await user.error("SignIn")).reason == "FIELD_INVALID"  # it needs no token
+            for method in RPCS.keys() - {"SignIn"}:
                 error = await user.error(method)
                 assert error.code is grpc.StatusCode.UNAUTHENTICATED, (node, word, method)
                 assert word in error.message

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tocsin._transport import dev_folder
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
-from tocsin._transport.credentials import CredentialFile
+from tocsin._transport.credentials import CredentialFile, saved_login
 from tocsin.errors import ConfigError
 
 ENDPOINTS_VARIABLE = "TOCSIN_ENDPOINTS"
@@ -25,7 +25,8 @@ def resolve(
             $TOCSIN_ENDPOINTS, else those of the credential file, else the node of `tocsin dev`
             in this directory, else ./cluster.yaml.
         credentials: path of a credential file, or "" for none. None means $TOCSIN_CREDENTIALS,
-            unless the endpoints are a cluster file without `auth:`.
+            unless the endpoints are a cluster file without `auth:`. Failing all that, the
+            credential that `tocsin login` saved is used.
 
     Raises:
         ConfigError: there is no such file, or nothing usable in it.
@@ -35,6 +36,8 @@ def resolve(
         endpoints = os.environ.get(ENDPOINTS_VARIABLE) or None
     if endpoints is None and credentials is None and not path:
         path = dev_folder.find(only_if_running=Path(ENDPOINTS_FILE).is_file())
+        if not (path or Path(ENDPOINTS_FILE).is_file()):
+            path = saved_login()
     if endpoints is None and path:
         file = CredentialFile(path)
         own = file.current()
@@ -50,6 +53,8 @@ def resolve(
         found = cluster_file.endpoints(endpoints)
     except ValueError as error:
         raise ConfigError(str(error)) from error
+    if found.secured and not path and credentials is None:
+        path = saved_login(found.cluster_id)
     if found.secured and not path:
         raise ConfigError(
             f"cluster {found.cluster_id} requires credentials: set ${CREDENTIALS_VARIABLE} to the "

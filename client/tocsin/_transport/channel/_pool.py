@@ -426,7 +426,8 @@ class Pool:
 
     def _new_link(self, node: str) -> Link:
         # Only a secured cluster changes its members.
-        if self._discovery is None and self._in_use is not None and self._dial_address is None:
+        has_token = self._in_use is not None and self._in_use.token
+        if self._discovery is None and has_token and self._dial_address is None:
             self._discovery = discovery.Discovery(self._discover)
         address = self.nodes[node]
         on_silence = self._fail_over if self._dial_address is None else None
@@ -512,7 +513,7 @@ class Pool:
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         """The token, and the cluster id, so that a node of another cluster refuses the call."""
         cluster = () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
-        if self._in_use is None:
+        if self._in_use is None or not self._in_use.token:
             return cluster
         return (*cluster, ("authorization", f"Bearer {self._in_use.token}"))
 

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 import click
@@ -25,6 +26,7 @@ from tocsin.errors import ApiError, NotAllowed
 ASKED_WITHIN_S = 2.0
 DIGEST_WITHIN_S = 30.0
 DIGEST_POLL_S = 0.2
+ISSUER_WITHIN_S = 10.0  # longer than a node waits for an issuer
 
 
 def survey_cluster(settings: Settings) -> Iterator[Finding]:
@@ -131,7 +133,26 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
         fails=node.id not in (report.node_id, node.api_address),
         fix="correct the address in the cluster file or the credential file",
     )
-    return [*findings, responds], report
+    return [*findings, responds, *_issuers(settings, node)], report
+
+
+def _issuers(settings: Settings, node: Node) -> Iterator[Finding]:
+    """Any node may become the leader, so each must reach every issuer."""
+    try:
+        with node.client(replace(settings, timeout_s=ISSUER_WITHIN_S)) as client:
+            issuers = client.list_issuers(node.api_address, check=True)
+    except ApiError as error:
+        if error.reason or type(error) is not ApiError:  # An older release lacks the method.
+            yield Finding("issuers", node.id, error.message, Level.WARNING, _fix(error))
+        return
+    for each in issuers:
+        yield _checks.graded(
+            "issuers",
+            f"{each.name} on {node.id}",
+            each.problem or f"{each.url} publishes its keys",
+            fails=bool(each.problem),
+            fix="check the issuer's url and ca in the cluster file, and that the node can reach it",
+        )
 
 
 def _compare_states(

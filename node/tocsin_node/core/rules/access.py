@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core import shares
-from tocsin_node.core.access import NamespacePolicy, Principal, Token, team_of
+from tocsin_node.core.access import GROUP, Binding, NamespacePolicy, Principal, Token, team_of
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
@@ -18,7 +18,8 @@ from tocsin_node.core.store.state import State
 
 SESSION_MS = DAY_MS // 2
 SESSIONS_PER_TOKEN_MAX = 100  # a further login closes the oldest session
-RECORDS_MAX = 50_000  # each of principals, namespaces and tokens
+RECORDS_MAX = 50_000  # each of principals, namespaces, tokens and bindings
+PATTERNS_MAX = 100  # a sign-in may have to try each
 EXPIRED_KEPT_MS = 30 * DAY_MS
 REINSTATE_WITHIN_MS = DAY_MS
 
@@ -27,7 +28,7 @@ class Change(NamedTuple):
     """One difference between an ApplyAccess and the state."""
 
     text: str
-    record: Principal | NamespacePolicy | Token
+    record: Principal | NamespacePolicy | Token | Binding
     removed: bool = False
 
 
@@ -45,7 +46,11 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
         return rejected
     access, changes = state.access, plan(state, command)
     for _, record, removed in changes:
-        if not removed:
+        if isinstance(record, Binding):
+            access.sign_ins.remove_binding(record.name)
+            if not removed:
+                access.sign_ins.put_binding(replace(record, revision=state.index))
+        elif not removed:
             access.put(record)
         elif isinstance(record, Principal):
             del access.principals[record.name]
@@ -64,10 +69,20 @@ def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
         old = access.tokens.get(token.id, token)
         if (old.sha256, old.principal, old.parent) != (token.sha256, token.principal, ""):
             return _token_exists(token)
+        if token.id in access.sign_ins.sessions:
+            return _token_exists(token)
+    patterns = set() if command.prune else set(access.sign_ins.patterns)
+    patterns -= {each.name for each in command.bindings}
+    patterns |= {each.name for each in command.bindings if each.pattern and each.roles}
+    if len(patterns) > PATTERNS_MAX:
+        return Rejected(
+            Reason.QUOTA_EXCEEDED, f"at most {PATTERNS_MAX} bindings can have a pattern"
+        )
     for kind, stored, wanted in (
         ("principals", access.principals.keys(), {each.name for each in command.principals}),
         ("namespaces", access.namespaces.keys(), {each.name for each in command.namespaces}),
         ("tokens", access.tokens.keys(), {each.id for each in command.tokens}),
+        ("bindings", access.sign_ins.bindings.keys(), {each.name for each in command.bindings}),
     ):
         added = sum(name not in stored for name in wanted)
         if added and len(stored) + added > RECORDS_MAX:
@@ -81,6 +96,7 @@ def plan(state: State, command: ApplyAccess) -> list[Change]:
         *_namespace_changes(state.access, command),
         *_principal_changes(state, command),
         *_token_changes(state, command),
+        *_binding_changes(state.access, command),
     ]
 
 
@@ -191,6 +207,22 @@ def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
                 yield Change(text, _pruned(state, token))
 
 
+def _binding_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
+    stored = access.sign_ins.bindings
+    removed = {each.name for each in command.bindings if not each.roles and each.name in stored}
+    if command.prune:
+        removed |= stored.keys() - {each.name for each in command.bindings}
+    for new in command.bindings:
+        old = stored.get(new.name)
+        if new.roles and (old is None or replace(old, revision=0) != new):
+            conditions = [f"{'group' if c == GROUP else c} {value}" for c, value in new.conditions]
+            text = f"binding {new.name}: issuer {new.issuer}, {_listed(conditions)}"
+            note = "; its sessions end" if old else ""
+            yield Change(f"{text}; roles {_listed(new.roles)}{note}", new)
+    for name in sorted(removed):
+        yield Change(f"binding {name}: removed; its sessions end", stored[name], removed=True)
+
+
 def _pruned(state: State, token: Token) -> Token:
     if state.schema < 6:
         return replace(token, revoked=True)
@@ -232,6 +264,8 @@ def open_session(state: State, command: OpenSession) -> Result:
     if (old := tokens.get(token.id)) is not None:
         same = (old.sha256, old.parent) == (token.sha256, token.parent)
         return Applied(old, repeated=True) if same else _token_exists(token)
+    if token.id in state.access.sign_ins.sessions:
+        return _token_exists(token)
     siblings = [key for key, each in tokens.items() if each.parent == token.parent]
     most = teams.SESSIONS_PER_TOKEN_MAX if team_of(token.principal) else SESSIONS_PER_TOKEN_MAX
     if len(siblings) >= most:
@@ -249,6 +283,7 @@ def open_session(state: State, command: OpenSession) -> Result:
 
 def close_session(state: State, command: CloseSession) -> Result:
     state.access.tokens.pop(command.name, None)
+    state.access.sign_ins.remove_session(command.name)
     state.access.changed_index = state.index
     return Applied()
 
@@ -259,6 +294,7 @@ def suspend_tokens(state: State) -> None:
     state.access.tokens = {
         key: replace(each, suspended=True) for key, each in tokens if not each.parent
     }
+    state.access.sign_ins.clear_sessions()
     state.access.changed_index = state.index
 
 

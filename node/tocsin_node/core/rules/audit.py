@@ -11,7 +11,12 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.backfill import Order
 from tocsin_node.core.store.state import State
 
-_ADMINISTRATIVE = (commands.ApplyAccess, commands.RevokeToken, commands.RecordAction)
+_ADMINISTRATIVE = (
+    commands.ApplyAccess,
+    commands.RevokeToken,
+    commands.EndSessions,
+    commands.RecordAction,
+)
 _ABOUT_RUNS = (commands.CancelRuns, commands.RetryRuns, commands.SweepRuns, commands.MoveRuns)
 
 
@@ -19,7 +24,8 @@ def apply_as(
     state: State, actor: Actor, command: commands.Command, rule: Callable[[State, Any], Result]
 ) -> Result:
     """Rejects the command if its token was revoked or expired on the way into the log."""
-    if not actor.is_root_token:
+    session = state.access.sign_ins.active(actor.token_id, state.time_ms)
+    if not actor.is_root_token and session is None:
         token = state.access.tokens.get(actor.token_id)
         status = "revoked" if token is None else token.status(state.time_ms)
         if status != "active":
@@ -41,6 +47,7 @@ def apply_as(
                     actor.action + "/ignore-needs" * ignores_needs,
                     f"{team}/access: {target}" if team else target,
                     administrative,
+                    session.display_name if session else "",
                 ),
                 state.schema,
             )

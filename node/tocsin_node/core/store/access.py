@@ -9,6 +9,7 @@ from operator import attrgetter
 from tocsin_node.core.access import AccessEvent, NamespacePolicy, Principal, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.store.access_log import EventLog
+from tocsin_node.core.store.sign_ins import SignIns
 
 EVENTS_MAX = 100_000  # in each part of the access log
 
@@ -21,6 +22,7 @@ class Access:
         self.principals: dict[str, Principal] = {}
         self.tokens: dict[str, Token] = {}  # by id, oldest first
         self.namespaces: dict[str, NamespacePolicy] = {}
+        self.sign_ins = SignIns()
         # The parts of the log are separate, so that triggers cannot evict other changes.
         self.admin_events = EventLog()
         self.definition_events = EventLog()

@@ -35,13 +35,15 @@ def read_policy(
     request: access_pb2.ApplyAccessRequest, faults: Violations
 ) -> tuple[tuple[Principal, ...], tuple[NamespacePolicy, ...], tuple[Token, ...]]:
     count = len(request.principals) + len(request.namespaces) + len(request.tokens)
+    count += len(request.bindings)
     if count > RECORDS_MAX:
         faults.add("principals", f"got {count} records in all, allowed: at most {RECORDS_MAX}")
         return (), (), ()
     if request.prune and (request.merge or not count):
         faults.add("prune", "needs a complete policy that is not empty")
     principals = tuple(
-        _principal(each, f"principals[{at}]", faults) for at, each in enumerate(request.principals)
+        read_principal(each, f"principals[{at}]", faults)
+        for at, each in enumerate(request.principals)
     )
     namespaces = tuple(
         _namespace(each, f"namespaces[{at}]", faults) for at, each in enumerate(request.namespaces)
@@ -66,7 +68,7 @@ def hexadecimal(text: str, length: int, field: str, faults: Violations) -> str:
     return text
 
 
-def _principal(proto: access_pb2.Principal, field: str, faults: Violations) -> Principal:
+def read_principal(proto: access_pb2.Principal, field: str, faults: Violations) -> Principal:
     if team := team_of(proto.name):
         return _team_principal(proto, team, field, faults)
     if not _PRINCIPAL.fullmatch(proto.name) or proto.name == ROOT:
@@ -169,6 +171,7 @@ def event_proto(event: AccessEvent) -> access_pb2.AccessEvent:
         action=event.action,
         target=event.target,
         administrative=event.administrative,
+        display_name=event.display_name,
     )
     put_time(proto.time, event.time_ms)
     return proto

@@ -35,6 +35,9 @@ DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # per principal and method
 WORKER_STREAMS_MAX = 2_500  # a fleet shares one principal
 TARGET_LENGTH_MAX = 256
+PUBLIC_BYTES_MAX = 64 * 1024
+PUBLIC_PER_TICK_MAX = 200
+PUBLIC_PER_ADDRESS_MAX = 50  # in a tick
 
 _STATUS = "ClusterService/GetStatus"
 _WORKER_SESSION = "WorkerService/Session"
@@ -66,6 +69,7 @@ class Guard:
         self._tick_time_ms = 0  # cluster time, for other threads
         self._failures = Counter[str]()  # in this tick, by address
         self._denials = 0  # in this tick
+        self._public = Counter[str]()  # calls without a token in this tick, by address
         self._streams: dict[asyncio.Timeout, CallContext] = {}
         self._stream_counts = Counter[tuple[str, str]]()
         self._timer: asyncio.TimerHandle | None = None
@@ -95,11 +99,14 @@ class Guard:
                 )
             context.caller = ANONYMOUS
             return
+        if method.permission.public:
+            return
         sha256 = bearer_hash(context.authorization)
         if not sha256:
             raise RequestError(
                 "UNAUTHENTICATED",
-                "this cluster requires a token; set TOCSIN_CREDENTIALS to a credential file",
+                "this cluster requires a token; set TOCSIN_CREDENTIALS to a credential file"
+                + (", or run tocsin login" if self._replica.config.issuers else ""),
             )
         caller = self._local_caller(sha256)
         if method.name == _WORKER_SESSION and not (caller and caller.is_root_token):
@@ -109,6 +116,18 @@ class Guard:
         elif caller is None or not method.permission.admits(caller):
             caller = await self._second_opinion(method, caller, context)
         context.caller, context.action = caller, method.name.partition("/")[2]
+
+    def limit_public(self, size_bytes: int, context: CallContext) -> None:
+        """Bounds the calls that need no token. Runs before the request is decoded."""
+        if not self._configured:
+            raise RequestError("AUTH_DISABLED", "signing in needs auth in the cluster file")
+        if size_bytes > PUBLIC_BYTES_MAX:
+            message = f"the request has {size_bytes} bytes, allowed: at most {PUBLIC_BYTES_MAX}"
+            raise RequestError("FIELD_INVALID", message)
+        address, calls = context.peer(), self._public
+        if calls[address] >= PUBLIC_PER_ADDRESS_MAX or calls.total() >= PUBLIC_PER_TICK_MAX:
+            raise RequestError("OVERLOADED", "too many sign-ins at once; retry")
+        calls[address] += 1
 
     def authorize(self, method: Method, request: Message | None, context: CallContext) -> None:
         """Checks the method's permission. A bidirectional stream has no request."""
@@ -169,7 +188,7 @@ class Guard:
 
     def note_error(self, method: Method, error: RequestError, context: CallContext) -> None:
         """Logs denials, at a bounded rate."""
-        if error.reason in ("UNAUTHENTICATED", "PERMISSION_DENIED"):
+        if error.reason in ("UNAUTHENTICATED", "PERMISSION_DENIED", "SIGN_IN_REFUSED", "NO_ROLE"):
             self._denials += 1
             if self._denials <= DENIALS_LOGGED_PER_TICK:
                 log.warning("denied %s from %s: %s", method.name, context.peer(), error.message)
@@ -256,6 +275,7 @@ class Guard:
         if self._denials > DENIALS_LOGGED_PER_TICK:
             log.warning("denied %d more calls", self._denials - DENIALS_LOGGED_PER_TICK)
         self._failures, self._denials = Counter(), 0
+        self._public.clear()
         self._tick_time_ms = self._replica.clock.now_ms()
         self._note_touch()
         self._check_streams()

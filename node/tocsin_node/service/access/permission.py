@@ -22,17 +22,20 @@ class Permission:
             lists, batches and streams, the handler must also check every item.
         target: for a call whose handler proposes no command with a request key, names what it
             acts on. The call is then added to the administrative access log before it runs.
+        public: it needs no token. The guard bounds the size and rate of such calls instead.
     """
 
     roles: tuple[Role, ...]
     namespaces: Namespaces = lambda request: ()
     target: Callable[[Any], str] | None = None
+    public: bool = False
 
     def admits(self, caller: Caller) -> bool:
         """The part of the check that does not need the request."""
         return not self.roles or any(caller.scopes[role] for role in self.roles)
 
 
+PUBLIC = Permission((), public=True)
 ANY_TOKEN = Permission(())
 ADMIN = Permission((Role.ADMIN,))
 ADMIN_OR_OWNER = Permission((Role.ADMIN, Role.OWNER))  # the handler confines an owner

@@ -11,27 +11,23 @@ from tocsin.v1 import access_pb2
 from tocsin_node import admission
 from tocsin_node.admission import PAGE_SIZE_MAX, RequestError, Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core.access import TOKEN_ID_LENGTH, Token, team_of
+from tocsin_node.core.access import SIGNED_IN_PREFIX, TOKEN_ID_LENGTH, Token, team_of
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.core.rules import access as rules
-from tocsin_node.replica import Replica
 from tocsin_node.service import _convert, status
-from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
+from tocsin_node.service._pages import LOOK_EVERY, Page, decode_token, encode_token
 from tocsin_node.service.access import _messages, owners
+from tocsin_node.service.access.bindings import binding_proto, read_bindings
 from tocsin_node.service.access.caller import ALL, ANONYMOUS, Role
-from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.access.sign_ins import SignInCalls, session_proto
 from tocsin_node.service.context import CallContext
 
 _sequence = attrgetter("sequence")
 
 
-class AccessService(ServiceBase):
+class AccessService(SignInCalls):
     """Grants and quotas can be stored before `auth:` is enabled; tokens cannot."""
-
-    def __init__(self, replica: Replica, slices: Slices) -> None:
-        super().__init__(replica)
-        self._slices = slices
 
     async def WhoAmI(  # noqa: N802
         self, request: access_pb2.WhoAmIRequest, context: CallContext
@@ -46,6 +42,9 @@ class AccessService(ServiceBase):
         )
         if (token := self._own_token(context)) is not None:
             _convert.put_time(response.expire_time, token.expire_time_ms or None)
+        if (session := await self._own_session(context)) is not None:
+            response.session.CopyFrom(session_proto(session))
+            response.expire_time.CopyFrom(response.session.expire_time)
         return response
 
     async def ApplyAccess(  # noqa: N802
@@ -54,14 +53,19 @@ class AccessService(ServiceBase):
         faults, team = Violations(), owners.applying_team(context.caller, request)
         body = (*_messages.read_policy(request, faults), request.merge, request.prune)
         # Only when set, so that a retry through an older leader has the same fingerprint.
-        newer = ["reinstate"] if request.reinstate else []
+        newer: list[object] = ["reinstate"] if request.reinstate else []
+        bindings = read_bindings(request, faults)
+        self._check_issuers(bindings, faults)
+        newer += bindings
         key = self._key(context, "ApplyAccess", request.request_id, faults, *body, *newer)
         faults.refuse_if_any()
         if request.tokens:
             _require_auth(context)
         if any(map(_needs_schema_6, request.principals)):
             self._require_schema(6)
-        command = commands.ApplyAccess(key, *body, request.reinstate, by_owner=team)
+        command = commands.ApplyAccess(
+            key, *body, request.reinstate, by_owner=team, bindings=bindings
+        )
         if not request.validate_only:
             return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
         await self._fresh(False, context)
@@ -91,6 +95,7 @@ class AccessService(ServiceBase):
                 lambda each: access_pb2.Principal(name=each.name, roles=each.roles),
             ),
             (access.tokens, response.tokens, lambda each: _messages.token_proto(each, now_ms)),
+            (access.sign_ins.bindings, response.bindings, binding_proto),
         )
         for number, (records, listed, convert) in enumerate(tables):
             names = [
@@ -208,7 +213,7 @@ class AccessService(ServiceBase):
 
     def _is_session(self, context: CallContext) -> bool:
         token = self._own_token(context)
-        return token is not None and bool(token.parent)
+        return context.caller.name.startswith(SIGNED_IN_PREFIX) or bool(token and token.parent)
 
     def _shown(self, token: Token) -> access_pb2.Token:
         return _messages.token_proto(token, self._replica.clock.now_ms())

@@ -32,6 +32,9 @@ class Verifier:
         token_id = sha256[:TOKEN_ID_LENGTH]
         if self._admins.get(token_id) == sha256:
             return Caller(ROOT, (Role.ADMIN,), token_id, is_root_token=True)
+        session = state.access.sign_ins.active(token_id, now_ms)
+        if session is not None and session.sha256 == sha256:
+            return Caller(session.principal, session.roles, token_id)
         token = state.access.tokens.get(token_id)
         if token is None or token.sha256 != sha256 or token.status(now_ms) != "active":
             return None
@@ -43,6 +46,11 @@ class Verifier:
 
 def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:
     """Explains why `Verifier.caller` returned None."""
+    session = state.access.sign_ins.sessions.get(sha256[:TOKEN_ID_LENGTH])
+    if session is not None and session.sha256 == sha256:
+        binding = state.access.sign_ins.changed_binding(session)
+        why = f"ended when binding {binding} was changed or removed" if binding else "has expired"
+        return RequestError("UNAUTHENTICATED", f"the session {why}; run tocsin login")
     token = state.access.tokens.get(sha256[:TOKEN_ID_LENGTH])
     if token is None or token.sha256 != sha256:
         return RequestError("UNAUTHENTICATED", "the token is not known to this cluster")

@@ -55,6 +55,7 @@ def page(
             await view.request.app.state.quorum.check(view)
             identity = await view.call(access_pb2.WhoAmIRequest())
             view.caller = Caller(identity.principal.name, tuple(identity.principal.roles))
+            view.display_name = identity.session.display_name
             view.granted_queues = {each.name: list(each.queues) for each in identity.namespaces}
             return await handler(view)
         except (Unavailable, DeadlineExceeded):

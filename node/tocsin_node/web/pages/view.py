@@ -31,6 +31,7 @@ class View:
         self.request = request
         self.settings = request.app.state.settings
         self.caller = NOBODY
+        self.display_name = ""  # of a user who used single sign-on
         self.granted_queues: dict[str, list[str]] = {}  # by namespace
         self.stale = False  # there is no leader
         self.use_followers = CHANGED_COOKIE not in request.cookies

@@ -1,0 +1,80 @@
+"""Opens and ends the sessions of single sign-on. The leader has verified the ID token."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from tocsin_node.core.access import AccessEvent
+from tocsin_node.core.command import EndSessions, SignIn
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.access import SESSION_MS, SESSIONS_PER_TOKEN_MAX
+from tocsin_node.core.store.state import State
+
+SESSIONS_MAX = 100_000
+SWEPT_PER_SIGN_IN = 50  # of the oldest sessions, which are dropped if they have ended
+
+
+def sign_in(state: State, command: SignIn) -> Result:
+    """Yields the session. A principal at its limit loses its oldest one."""
+    access, store, session = state.access, state.access.sign_ins, command.session
+    old = store.active(session.id, state.time_ms)
+    if old is not None and (old.sha256, old.principal) == (session.sha256, session.principal):
+        return Applied(old, repeated=True)
+    if session.id in store.sessions or session.id in access.tokens:
+        message = f"token {session.id} is already in use; generate a new one"
+        return Rejected(Reason.TOKEN_EXISTS, message, {"token": session.id})
+    if changed := store.changed_binding(session):
+        return Rejected(Reason.STALE_PLAN, f"binding {changed} changed during the sign-in; retry")
+    ended = [
+        each
+        for each in islice(store.sessions, SWEPT_PER_SIGN_IN)
+        if store.active(each, state.time_ms) is None
+    ]
+    own = store.by_principal.get(session.principal, {})
+    if len(own) >= SESSIONS_PER_TOKEN_MAX:
+        inactive = (each for each in own if store.active(each, state.time_ms) is None)
+        ended.append(next(inactive, next(iter(own))))
+        access.changed_index = state.index
+    if not ended and len(store.sessions) >= SESSIONS_MAX:
+        message = f"the cluster has reached its limit of {SESSIONS_MAX} sign-in sessions"
+        return Rejected(Reason.QUOTA_EXCEEDED, message)
+    for each in ended:
+        store.remove_session(each)
+    end_ms = state.time_ms + min(command.duration_ms, SESSION_MS)
+    session = replace(session, create_time_ms=state.time_ms, expire_time_ms=end_ms)
+    store.put_session(session)
+    event = AccessEvent(
+        access.last_sequence + 1,
+        state.index,
+        state.time_ms,
+        session.principal,
+        session.id,
+        action="SignIn",
+        target=f"issuer {session.issuer}",
+        administrative=False,
+        display_name=session.display_name,
+    )
+    access.append(event, state.schema)
+    return Applied(session)
+
+
+def end_sessions(state: State, command: EndSessions) -> Result:
+    """Yields how many active sessions ended; a repeat yields None."""
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
+        return known
+    store, who = state.access.sign_ins, command.who
+    chosen = [
+        key
+        for key, each in store.sessions.items()
+        if (not who or who in (key, each.principal, each.display_name))
+        and command.issuer in ("", each.issuer)
+    ]
+    count = sum(store.active(each, state.time_ms) is not None for each in chosen)
+    for each in chosen:
+        store.remove_session(each)
+    state.access.changed_index = state.index
+    checks.remember(state, command.request, "")
+    return Applied(count)

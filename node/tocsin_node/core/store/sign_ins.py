@@ -1,0 +1,102 @@
+"""Stores the bindings and sessions of single sign-on."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterator, Mapping
+
+from tocsin_node.core.access import Binding, SignInSession
+
+Claims = Mapping[str, Collection[str]]
+
+
+class _Branch:
+    """A node of a tree in which each edge is one literal condition."""
+
+    __slots__ = ("bindings", "edges")
+
+    def __init__(self) -> None:
+        self.bindings: dict[str, Binding] = {}
+        self.edges: dict[str, dict[str, _Branch]] = {}  # by claim, then value
+
+    def walk(self, claims: Claims) -> Iterator[Binding]:
+        yield from self.bindings.values()
+        for claim, values in claims.items():
+            if branches := self.edges.get(claim):
+                for value in values:
+                    if value in branches:
+                        yield from branches[value].walk(claims)
+
+    def remove(self, name: str, path: list[tuple[str, str]]) -> None:
+        if not path:
+            del self.bindings[name]
+            return
+        claim, value = path[0]
+        branch = self.edges[claim][value]
+        branch.remove(name, path[1:])
+        if not (branch.bindings or branch.edges):
+            del self.edges[claim][value]
+        if not self.edges[claim]:
+            del self.edges[claim]
+
+
+class SignIns:
+    """A session is active until it expires, or until a binding that gave it a role changes."""
+
+    def __init__(self) -> None:
+        self.bindings: dict[str, Binding] = {}
+        self.patterns: dict[str, None] = {}  # the names of the bindings that have one
+        self.sessions: OrderedDict[str, SignInSession] = OrderedDict()  # by id, oldest first
+        self.by_principal: dict[str, dict[str, None]] = {}  # session ids, oldest first
+        self._issuers: dict[str, _Branch] = {}
+
+    def put_binding(self, binding: Binding) -> None:
+        self.remove_binding(binding.name)
+        self.bindings[binding.name] = binding
+        if binding.pattern:
+            self.patterns[binding.name] = None
+        branch = self._issuers.setdefault(binding.issuer, _Branch())
+        for claim, value in _literals(binding):
+            branch = branch.edges.setdefault(claim, {}).setdefault(value, _Branch())
+        branch.bindings[binding.name] = binding
+
+    def remove_binding(self, name: str) -> None:
+        if (old := self.bindings.pop(name, None)) is not None:
+            self.patterns.pop(name, None)
+            self._issuers[old.issuer].remove(name, _literals(old))
+
+    def candidates(self, issuer: str, claims: Claims) -> Iterator[Binding]:
+        """The bindings whose literal conditions hold. The other bindings cost no time."""
+        return self._issuers.get(issuer, _Branch()).walk(claims)
+
+    def put_session(self, session: SignInSession) -> None:
+        self.sessions[session.id] = session
+        self.by_principal.setdefault(session.principal, {})[session.id] = None
+
+    def remove_session(self, token_id: str) -> None:
+        if (old := self.sessions.pop(token_id, None)) is not None:
+            del self.by_principal[old.principal][token_id]
+            if not self.by_principal[old.principal]:
+                del self.by_principal[old.principal]
+
+    def clear_sessions(self) -> None:
+        self.sessions, self.by_principal = OrderedDict(), {}
+
+    def active(self, token_id: str, now_ms: int) -> SignInSession | None:
+        session = self.sessions.get(token_id)
+        if session is None or session.expire_time_ms <= now_ms or self.changed_binding(session):
+            return None
+        return session
+
+    def changed_binding(self, session: SignInSession) -> str:
+        """The name of a binding of the session that was changed or removed since, or ""."""
+        for each in session.bound:
+            binding = self.bindings.get(each.binding)
+            if binding is None or binding.revision != each.revision:
+                return each.binding
+        return ""
+
+
+def _literals(binding: Binding) -> list[tuple[str, str]]:
+    pattern = binding.pattern
+    return [each for each in binding.conditions if each != pattern]

@@ -1,0 +1,34 @@
+"""Runs calls that may hang, such as those to another company's server."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+_T = TypeVar("_T")
+
+
+def in_own_thread(function: Callable[[], _T]) -> asyncio.Future[_T]:
+    """Unlike an executor's, this thread delays neither other work nor the end of the process.
+
+    The caller must bound how many it starts. The future may be cancelled or abandoned.
+    """
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[_T] = loop.create_future()
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    def report(finish: Callable[..., None], outcome: object) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop has closed.
+            loop.call_soon_threadsafe(lambda: None if future.done() else finish(outcome))
+
+    def run() -> None:
+        try:
+            report(future.set_result, function())
+        except Exception as error:
+            report(future.set_exception, error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future

@@ -1,0 +1,172 @@
+"""Turns an ID token into a verified identity, without blocking the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import importlib.util
+import json
+import math
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from tocsin._transport import oidc
+from tocsin.errors import Unavailable
+from tocsin_node.admission import RequestError
+from tocsin_node.config import Config, IssuerConfig
+from tocsin_node.core.access import GROUP, SIGNED_IN_PREFIX
+from tocsin_node.core.store.sign_ins import Claims
+from tocsin_node.runtime.threads import in_own_thread
+
+if TYPE_CHECKING:
+    from tocsin_node.service.access.id_tokens import IdToken
+
+REFETCH_S = 5.0  # the least time between two fetches from one issuer
+FRESH_S = 300.0  # after which keys are fetched again, so that a withdrawn one stops working
+USABLE_S = 86_400.0  # for how long keys are used while their issuer is down
+WAIT_S = 5.0
+DISPLAY_NAME_MAX = 128
+NESTING_MAX = 4
+
+_NO_EXTRA = "single sign-on needs an extra on this node: pip install 'tocsin[node,sso]'"
+
+
+@dataclass(frozen=True)
+class Identity:
+    """What a verified token says. Each claim has a list of values, which are all text."""
+
+    issuer: IssuerConfig
+    principal: str
+    display_name: str
+    claims: Claims
+
+
+class Keys:
+    """The signing keys of one issuer. At most one fetch is in progress."""
+
+    def __init__(self, issuer: IssuerConfig, folder: Path, elapsed_s: Callable[[], float]) -> None:
+        self._elapsed_s = elapsed_s
+        self.problem = ""  # of the last fetch
+        self._issuer = issuer
+        self._ca_file = str(folder / issuer.ca) if issuer.ca else None
+        self._keys: list[Any] = []
+        self._fetched = self._tried = -math.inf
+        self._fetch: asyncio.Future[list[Any]] | None = None
+
+    async def get(self, *, refetch: bool = False) -> list[Any]:
+        """Empty if the issuer has not responded for too long."""
+        if refetch or self._elapsed_s() - self._fetched > FRESH_S:
+            if self._fetch is None and self._elapsed_s() - self._tried >= REFETCH_S:
+                self._tried = self._elapsed_s()
+                self._fetch = in_own_thread(self._download)
+                self._fetch.add_done_callback(self._store)
+            if self._fetch is not None:
+                left_s = max(0.0, self._tried + WAIT_S - self._elapsed_s())
+                if not (await asyncio.wait([self._fetch], timeout=left_s))[0]:
+                    self.problem = f"{self._issuer.url} does not respond"
+        return self._keys if self._elapsed_s() - self._fetched < USABLE_S else []
+
+    def _download(self) -> list[Any]:
+        if importlib.util.find_spec("joserfc") is None:
+            raise Unavailable(_NO_EXTRA)
+        from tocsin_node.service.access.id_tokens import import_keys  # noqa: PLC0415 - optional
+
+        provider = oidc.Provider(self._issuer.app, self._ca_file)
+        if not (keys := import_keys(provider.keys())):
+            raise Unavailable(f"{self._issuer.url} publishes no usable signing key")
+        return keys
+
+    def _store(self, fetch: asyncio.Future[list[Any]]) -> None:
+        self._fetch, self._tried = None, self._elapsed_s()
+        try:
+            self._keys, self._fetched, self.problem = fetch.result(), self._tried, ""
+        except Unavailable as error:
+            self.problem = error.message
+
+
+class Issuers:
+    """The issuers of a node's cluster file."""
+
+    def __init__(self, config: Config, elapsed_s: Callable[[], float]) -> None:
+        self.configured = config.issuers
+        self._keys = {
+            each.name: Keys(each, config.path.parent, elapsed_s) for each in config.issuers
+        }
+        self._thread = ThreadPoolExecutor(1, "id-tokens")  # only computes, so it never hangs
+
+    def close(self) -> None:
+        self._thread.shutdown(wait=False)
+
+    async def problem(self, name: str) -> str:
+        """Why this node cannot fetch an issuer's keys, or ""."""
+        await self._keys[name].get(refetch=True)
+        return self._keys[name].problem
+
+    async def verify(self, text: str, nonce_secret: str, now_s: float) -> Identity:
+        """Raises RequestError."""
+        if not self.configured:
+            raise RequestError("AUTH_DISABLED", "the leader's cluster file lists no issuers")
+        run = asyncio.get_running_loop().run_in_executor
+        token = await run(self._thread, self._read, text)
+        keys = self._keys[token.issuer.name]
+        for refetch in (False, True):  # The issuer may have a new key.
+            known = await keys.get(refetch=refetch)
+            if found := await run(self._thread, _identify, token, known, nonce_secret, now_s):
+                return found
+        if keys.problem:
+            message = f"cannot get the keys of issuer {token.issuer.name}: {keys.problem}"
+            raise RequestError("ISSUER_UNAVAILABLE", message)
+        raise token.wrong_signature()
+
+    def _read(self, text: str) -> IdToken:
+        try:
+            from tocsin_node.service.access.id_tokens import IdToken  # noqa: PLC0415 - optional
+        except ImportError:
+            raise RequestError("ISSUER_UNAVAILABLE", _NO_EXTRA) from None
+        return IdToken(text, self.configured)
+
+
+def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) -> Identity | None:
+    """None if none of the keys signed the token."""
+    if not token.is_signed_by(keys):
+        return None
+    token.check(now_s, nonce_secret)
+    issuer, claims = token.issuer, _flattened(token.claims)
+    for claim, value in (issuer.require or {}).items():
+        if value not in claims.get(claim, ()):
+            message = f"the ID token was refused: its claim {claim} lacks the required value"
+            raise RequestError("SIGN_IN_REFUSED", message, detail={"check": "require"})
+    if f"_claim_names.{issuer.groups_claim}" in claims or "true" in claims.get("hasgroups", ()):
+        raise RequestError(
+            "SIGN_IN_REFUSED",
+            "your groups did not fit into the ID token, so your roles are unknown; ask "
+            f"{issuer.contact} to have the provider send only the groups that Tocsin uses",
+            detail={"check": "groups"},
+        )
+    names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
+    display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
+    if "false" in claims.get("email_verified", ()):
+        claims.pop("email", None)  # Anybody could have typed it.
+    claims[GROUP] = claims.get(issuer.groups_claim, {})
+    digest = hashlib.sha256(json.dumps([issuer.url, token.claims["sub"]]).encode()).hexdigest()
+    return Identity(issuer, SIGNED_IN_PREFIX + digest[:32], display_name, claims)
+
+
+def _flattened(claims: Mapping[str, Any], depth: int = 0) -> dict[str, dict[str, None]]:
+    """Names nested claims with dots. A claim whose own name has dots outranks a nested one."""
+    nested: dict[str, dict[str, None]] = {}
+    own: dict[str, dict[str, None]] = {}
+    for name, value in claims.items():
+        if not isinstance(value, dict):
+            items = value if isinstance(value, list) else [value]
+            own[name] = {
+                each if isinstance(each, str) else json.dumps(each): None
+                for each in items
+                if isinstance(each, str | int)
+            }
+        elif depth < NESTING_MAX:
+            nested |= {f"{name}.{key}": v for key, v in _flattened(value, depth + 1).items()}
+    return nested | own
