@@ -9,7 +9,7 @@ SIDE_BY_SIDE := -n $(or $(JOBS),3) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast test-system test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-fast test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs docs-site check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
@@ -24,7 +24,7 @@ up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C 
 	$(BIN)/tocsin up -c cluster.yaml
 
 test: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/browser --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
+	$(BIN)/python -m pytest tests --ignore=tests/browser --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/kubernetes --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
 
 FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
 test-fast: .venv/.installed ## run the quick unit tests: about a minute
@@ -46,6 +46,9 @@ test-browser: .tools/browser/.installed ## test the dashboard in a browser; need
 
 test-system: .venv/.installed ## run the tests that need root or the packages in .ci/run
 	$(BIN)/python -m pytest tests/system $(ARGS)
+
+test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
+	$(BIN)/python -m pytest tests/kubernetes $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
@@ -168,6 +171,11 @@ clean: ## remove what make made: environments, caches, build output
 	$(BIN)/python $(PIP_INSTALL) --target $(@D)/python -r tests/browser/requirements.lock
 	cp tests/browser/package*.json $(@D)
 	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+.tools/kubernetes/.installed: tests/kubernetes/programs.lock
+	rm -rf $(@D)
+	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge --file $<
 	@touch $@
 
 # What the benchmarks compare with; what cannot be installed is told as missing.

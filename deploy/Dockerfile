@@ -5,7 +5,7 @@ COPY pyproject.toml requirements.lock README.md LICENSE ./
 COPY client client
 COPY node node
 RUN python3 -m venv /opt/tocsin \
- && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,sso,notify,otel]'
+ && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,sso,notify,otel,kubernetes]'
 
 FROM python:3.11-slim-bookworm
 # Group 0 owns the data directory, so that the container can run with any user id.

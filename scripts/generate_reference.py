@@ -44,8 +44,8 @@ VARIABLES = {
 
 JOB_FILE_INTRO = """\
 These are all the keys of a job in a [job file](../guide/jobs.md#job-files). A job needs `job`, and
-one of `command`, `url`, `http` or `handler`. Without a schedule, it runs only when it is triggered
-or follows another job.
+one of `command`, `url`, `http`, `kubernetes` or `handler`. Without a schedule, it runs only when it
+is triggered or follows another job.
 
 ```yaml
 # report.yaml

@@ -26,6 +26,7 @@ APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
 # The function is the work, and it takes JSON.
 _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
     "http",
+    "kubernetes",
     "payload_base64",
     "content_type",
 }

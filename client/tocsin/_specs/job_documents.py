@@ -11,8 +11,8 @@
     labels: {team: pay}
 
 Nothing is guessed: a value is read by the option of that name, so what is good there is good here.
-Only in `args` and `http`, which are JSON for handlers, do numbers, true, false and null mean what
-they say unless quoted. All faults of all documents are found before anything is sent.
+Numbers, true, false and null have their JSON meaning only in `args`, `http` and `kubernetes`,
+unless quoted. All faults of all documents are found before anything is sent.
 """
 
 from __future__ import annotations
@@ -38,10 +38,12 @@ from tocsin._specs.values import Options, Pairs
 from tocsin.types import Job, Need
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
+from tocsin.workers.kubernetes_payload import HANDLER as KUBERNETES_HANDLER
+from tocsin.workers.kubernetes_payload import KubernetesPayloadError, template_bytes
 
 FILE_BYTES_MAX = 64 * MIB
 
-_JSON_KEYS = ("args", "http")
+_JSON_KEYS = ("args", "http", "kubernetes")
 _PAYLOAD_KEYS = ("args", "payload_base64")
 # The keys that are not options of `tocsin job create`, each with its value and description.
 FILE_KEYS = {
@@ -49,6 +51,7 @@ FILE_KEYS = {
     "schedules": ("list of mappings", "Several schedules, each with its own schedule keys."),
     "args": ("mapping", "Keyword arguments for `handler`, sent as JSON."),
     "http": ("mapping", "A whole HTTP request, instead of `url` and its keys."),
+    "kubernetes": ("mapping", "A pod template, run by `tocsin worker kubernetes`."),
     "payload_base64": ("text", "A binary payload for `handler`, in Base64."),
 }
 _KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
@@ -56,7 +59,7 @@ _SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
 _SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.
 _KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field.attribute} | {
-    "payload": ("payload", *_PAYLOAD_KEYS, "http", "command", "url"),
+    "payload": ("payload", *_PAYLOAD_KEYS, "http", "kubernetes", "command", "url"),
     "start_time": ("start",),
     "end_time": ("end",),
 }
@@ -359,7 +362,7 @@ def _schedules(value: Any, reader: _Reader) -> list[Any]:
 
 
 def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reader) -> None:
-    """`args`, `payload_base64` and `http` are other ways to say handler and payload."""
+    """`args`, `payload_base64`, `http` and `kubernetes` are other ways to set the payload."""
     for key in _PAYLOAD_KEYS:
         if key in values and options.get("payload") is not None:
             reader.fault(key, "give only one of payload, args and payload_base64")
@@ -374,17 +377,22 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
                 options["payload_base64"] = True
             except (ValueError, TypeError) as error:
                 reader.fault(key, f"expected bytes in base64: {error}")
-    if "http" in values:
+    for key in ("http", "kubernetes"):
+        if key not in values:
+            continue
         others = ("handler", "command", "payload", "url")
         if any(options.get(other) for other in others) or options.get("payload") is not None:
-            reader.fault("http", "cannot be used with handler, command, url or payload")
+            reader.fault(key, "cannot be used with handler, command, url or payload")
             return
         try:
-            request = HttpPayload.from_json_bytes(json.dumps(values["http"]).encode())
-        except (HttpPayloadError, TypeError) as error:
-            reader.fault("http", str(error))
+            if key == "http":
+                request = HttpPayload.from_json_bytes(json.dumps(values[key]).encode())
+                options.update(handler=HTTP_HANDLER, payload=request.to_json_bytes())
+            else:
+                options.update(handler=KUBERNETES_HANDLER, payload=template_bytes(values[key]))
+        except (HttpPayloadError, KubernetesPayloadError, TypeError) as error:
+            reader.fault(key, str(error))
             return
-        options["handler"], options["payload"] = HTTP_HANDLER, request.to_json_bytes()
 
 
 class _Reader:

@@ -6,6 +6,7 @@ The opposite direction of `job_documents`.
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import re
 from collections.abc import Mapping
@@ -21,6 +22,8 @@ from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload
+from tocsin.workers.kubernetes_payload import HANDLER as KUBERNETES_HANDLER
+from tocsin.workers.kubernetes_payload import KubernetesPayloadError, read_template
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload, ShellPayloadError
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 
@@ -94,7 +97,7 @@ def _ways_to_say(job: Job) -> list[dict[str, Any]]:
     """How a document may say what is run, the most readable first; not all mean the same bytes."""
     ways = []
     work = dict(_work(job))
-    for key in ("args", "http"):
+    for key in ("args", "http", "kubernetes"):
         if key in work:
             work[key] = _reduced(json.loads(work[key])) if key == "http" else json.loads(work[key])
     if "payload" not in work:
@@ -150,6 +153,10 @@ def _work(job: Job) -> Mapping[str, Any]:
     text = job.payload.decode("utf-8", "replace")
     if job.handler == HTTP_HANDLER:
         return {"http": text}
+    if job.handler == KUBERNETES_HANDLER:
+        with contextlib.suppress(KubernetesPayloadError):  # A program may use this name too.
+            read_template(job.payload)
+            return {"kubernetes": text}
     if not text:
         return {"handler": job.handler}
     return {"handler": job.handler, "args" if _is_object(text) else "payload": text}

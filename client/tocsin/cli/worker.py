@@ -29,6 +29,7 @@ from tocsin.cli._worker_options import (
     worker_options,
 )
 from tocsin.cli.worker_http import http_, notify
+from tocsin.cli.worker_kubernetes import kubernetes
 from tocsin.cli.worker_run import run as run_python
 from tocsin.errors import ApiError, Unavailable
 from tocsin.types import WorkerInfo
@@ -50,6 +51,7 @@ def worker() -> None:
       tocsin worker run jobs:worker
       tocsin worker shell
       tocsin worker http
+      tocsin worker kubernetes --in-cluster --kube-namespace tocsin-jobs
       tocsin worker notify
       tocsin worker list
       tocsin worker drain host1-4711 --wait
@@ -101,6 +103,7 @@ def shell(settings: Settings, /, **options: Any) -> None:
 
 
 worker.add_command(http_)
+worker.add_command(kubernetes)
 worker.add_command(notify)
 worker.add_command(run_python)
 

@@ -1,0 +1,50 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: tocsin-kubernetes-worker, namespace: tocsin}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: tocsin-kubernetes-worker, namespace: tocsin}
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app.kubernetes.io/name: tocsin, app.kubernetes.io/component: kubernetes-worker}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: tocsin, app.kubernetes.io/component: kubernetes-worker}
+    spec:
+      serviceAccountName: tocsin-kubernetes-worker
+      enableServiceLinks: false
+      # A worker waits for its pods after SIGTERM. Allow for your longest job.
+      terminationGracePeriodSeconds: 3600
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: worker
+          image: tocsin
+          args:
+            - worker
+            - kubernetes
+            - --in-cluster
+            - --kube-namespace=tocsin-jobs
+            - --service-account=tocsin-job
+            - --queue=default
+            - --slots=32
+            - --credentials=/etc/tocsin-worker/default.cred
+          env:
+            # A credential created through a forwarded port names localhost.
+            - name: TOCSIN_ENDPOINTS
+              value: "tocsin-0.nodes.tocsin.svc.cluster.local:7102,\
+                tocsin-1.nodes.tocsin.svc.cluster.local:7102,\
+                tocsin-2.nodes.tocsin.svc.cluster.local:7102"
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: credentials, mountPath: /etc/tocsin-worker, readOnly: true}
+      volumes:
+        - {name: credentials, secret: {secretName: tocsin-worker, defaultMode: 0440}}

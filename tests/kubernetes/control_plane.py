@@ -1,0 +1,187 @@
+"""etcd, the API server and the Job controller on loopback, with the objects from deploy/."""
+
+import contextlib
+import http.client
+import json
+import os
+import secrets
+import ssl
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from tocsin_node.runtime.ports import free_ports
+
+ROOT = Path(__file__).parents[2]
+PROGRAMS = ROOT / ".tools/kubernetes/bin"
+NAMESPACE = "tocsin-jobs"
+JOBS = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs"
+PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
+PATIENCE_S = 120
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not (found := condition()):
+        assert time.monotonic() < deadline, "the condition did not come true"
+        time.sleep(0.05)
+    return found
+
+
+class ControlPlane:
+    def __init__(self, folder):
+        self.folder = folder
+        self.port, *self._etcd_ports = free_ports(3)
+        self.certificate = folder / "apiserver.crt"
+        self._token = secrets.token_hex()
+        self._processes = {}
+
+    def start(self):
+        folder = self.folder
+        clients, peers = (f"http://127.0.0.1:{port}" for port in self._etcd_ports)
+        self._run(
+            "etcd",
+            data_dir=folder / "etcd",
+            listen_client_urls=clients,
+            advertise_client_urls=clients,
+            listen_peer_urls=peers,
+            initial_advertise_peer_urls=peers,
+            initial_cluster=f"default={peers}",
+        )
+        key = ec.generate_private_key(ec.SECP256R1())
+        pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+        (folder / "accounts.key").write_bytes(pem)
+        (folder / "tokens.csv").write_text(f"{self._token},admin,1,system:masters\n")
+        self._run(
+            "kube-apiserver",
+            etcd_servers=clients,
+            bind_address="127.0.0.1",
+            advertise_address="127.0.0.1",
+            endpoint_reconciler_type="none",
+            secure_port=self.port,
+            cert_dir=folder,
+            token_auth_file=folder / "tokens.csv",
+            authorization_mode="RBAC",
+            allow_privileged="true",
+            service_account_issuer=f"https://127.0.0.1:{self.port}",
+            service_account_key_file=folder / "accounts.key",
+            service_account_signing_key_file=folder / "accounts.key",
+            service_cluster_ip_range="192.0.2.0/24",
+        )
+        until(self._is_ready)
+        self._run(
+            "kube-controller-manager",
+            kubeconfig=self.kubeconfig("admin", self._token),
+            controllers="job,garbagecollector,ttl-after-finished",
+            secure_port=0,
+            leader_elect="false",
+            kube_api_qps=200,
+        )
+        self._create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "tocsin"}})
+        deploy = ROOT / "deploy/kubernetes-worker"
+        for name in yaml.safe_load((deploy / "kustomization.yaml").read_text())["resources"]:
+            for item in yaml.safe_load_all((deploy / name).read_text()):
+                self._create(item)
+        account = "/api/v1/namespaces/tocsin/serviceaccounts/tocsin-kubernetes-worker"
+        self.worker_token = self.call("POST", f"{account}/token", {"spec": {}})["status"]["token"]
+        self._wait_for_controllers()
+
+    def stop(self):
+        for process in self._processes.values():
+            process.kill()
+            process.wait()
+
+    def kubeconfig(self, name, token, server=None):
+        cluster = {
+            "server": server or f"https://127.0.0.1:{self.port}",
+            "certificate-authority": str(self.certificate),
+        }
+        config = {
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "current-context": "test",
+        }
+        path = self.folder / f"{name}.kubeconfig"
+        path.write_text(json.dumps(config))
+        return path
+
+    def connection(self):
+        context = ssl.create_default_context(cafile=self.certificate)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return http.client.HTTPSConnection("127.0.0.1", self.port, context=context)
+
+    def request(self, method, path, body=None, token=None):
+        kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
+        headers = {
+            "Authorization": f"Bearer {token or self._token}",
+            "Content-Type": f"application/{kind}",
+        }
+        with contextlib.closing(self.connection()) as connection:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    def call(self, method, path, body=None):
+        """A request by the administrator, which must succeed."""
+        status, answer = self.request(method, path, body)
+        assert status < 300, answer
+        return json.loads(answer)
+
+    def jobs(self):
+        return self.call("GET", JOBS)["items"]
+
+    def pods(self):
+        return self.call("GET", PODS)["items"]
+
+    def clear(self):
+        self.call("DELETE", JOBS, {"propagationPolicy": "Background"})
+
+        def is_empty():
+            self.call("DELETE", PODS, {"gracePeriodSeconds": 0})
+            return not self.jobs() and not self.pods()
+
+        until(is_empty)
+
+    def _create(self, item):
+        group = "/api/v1" if item["apiVersion"] == "v1" else f"/apis/{item['apiVersion']}"
+        if namespace := item["metadata"].get("namespace"):
+            group += f"/namespaces/{namespace}"
+        self.call("POST", f"{group}/{item['kind'].lower()}s?fieldValidation=Strict", item)
+
+    def _wait_for_controllers(self):
+        """The Job controller creates a pod, and the garbage collector deletes it."""
+        spec = {
+            "serviceAccountName": "tocsin-job",
+            "restartPolicy": "Never",
+            "containers": [{"name": "main", "image": "none"}],
+        }
+        self.call("POST", JOBS, {"metadata": {"name": "up"}, "spec": {"template": {"spec": spec}}})
+        until(self.pods)
+        self.call("DELETE", f"{JOBS}/up", {"propagationPolicy": "Foreground"})
+        until(lambda: not self.jobs() and not self.pods())
+
+    def _is_ready(self):
+        for name, process in self._processes.items():
+            assert process.poll() is None, (self.folder / f"{name}.log").read_text()[-3000:]
+        with contextlib.suppress(OSError):
+            return self.request("GET", "/readyz")[0] == 200
+        return False
+
+    def _run(self, program, **flags):
+        if not (PROGRAMS / program).exists():
+            stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+            stop(f"{program} is not installed; use make test-kubernetes")
+        words = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items()]
+        with (self.folder / f"{program}.log").open("wb") as log:
+            # An empty environment names no other cluster.
+            self._processes[program] = subprocess.Popen(
+                [PROGRAMS / program, *words], stdout=log, stderr=log, env={}
+            )
