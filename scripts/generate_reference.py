@@ -223,6 +223,8 @@ def job_file_row(field: job_fields.Field) -> tuple[str, ...]:
 
 def job_file_value(field: job_fields.Field) -> str:
     kind = field.kind
+    if kind is values.PARAM:
+        return "mapping; see [parameters](../guide/parameters.md)"
     if isinstance(kind, values.Pairs):
         return f"mapping of {kind.metavar.lower().replace('=', ' to ')}"
     if isinstance(kind, values.Flag):

@@ -79,6 +79,19 @@ SAMPLES = {
             "non_retryable_errors": ["Fatal"],
         }
     },
+    "params": {
+        "params": [
+            {
+                "name": "pages",
+                "type": "PARAM_TYPE_INTEGER",
+                "default": "2",
+                "choices": ["1", "2"],
+                "minimum": 1,
+                "maximum": 9,
+                "description": "How many.",
+            }
+        ]
+    },
     "labels": {"labels": {"team": "pay"}},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
     "needs": {
@@ -207,6 +220,7 @@ def test_admission_sets_every_stored_field(config):
         after=(model.After(""),),
         needs=(model.Need(""),),
         notify=model.Notify(()),
+        params=(model.Param(""),),
     )
     defaults = leaves(blank) | leaves(JobSpec(""))
     expected = names(leaves(blank)) - PLANNED

@@ -59,6 +59,7 @@ if typing.TYPE_CHECKING:
         Unavailable,
         WaitTimeout,
     )
+    from tocsin.params import Param, ParamType
     from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
     from tocsin.sync_report import SyncReport
     from tocsin.types import (
@@ -191,6 +192,8 @@ __all__ = [
     "OutcomeUnknown",
     "OverlapPolicy",
     "Overloaded",
+    "Param",
+    "ParamType",
     "Permanent",
     "Preview",
     "ProcessExit",
@@ -242,6 +245,7 @@ _MODULES = (
     "_log_chunk",
     "schedule",
     "calendar",
+    "params",
     "types",
     "errors",
     "sync_report",

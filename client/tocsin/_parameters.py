@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import enum
 import functools
 import inspect
 import json
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from datetime import date
 from inspect import Parameter
 from types import SimpleNamespace
 from typing import Any
 
 from tocsin import _values
 
+_PARAM_TYPES = {str: "string", int: "integer", float: "number", bool: "boolean", date: "date"}
 _CONTEXT_TYPES = ("Context", "tocsin.Context", "tocsin.context.Context")
 
 
@@ -70,17 +73,39 @@ class Parameters:
         rest = named.pop(self._rest, {})
         return {**named, **rest}
 
-    def check(self, payload: bytes, *, complete: bool) -> None:
+    def declaration(self, name: str) -> dict[str, Any]:
+        """The type, choices and default of a job parameter, as the signature gives them."""
+        parameter = self.signature.parameters.get(name)
+        if parameter is None:
+            return {}
+        keys: dict[str, Any] = {}
+        if parameter.default is not Parameter.empty:
+            keys["default"] = parameter.default
+        annotation = self._annotations.get(name)
+        if typing.get_origin(annotation) is typing.Annotated:
+            annotation = typing.get_args(annotation)[0]
+        if typing.get_origin(annotation) is typing.Literal:
+            keys["choices"] = typing.get_args(annotation)
+        elif isinstance(annotation, enum.EnumMeta):
+            keys["choices"] = tuple(annotation)
+        elif isinstance(annotation, type) and annotation in _PARAM_TYPES:
+            keys["type"] = _PARAM_TYPES[annotation]
+        return keys
+
+    def check(self, payload: bytes, params: Mapping[str, Any], *, complete: bool) -> None:
         """Raises TypeError or ValueError if a worker could not call the function with a payload.
 
         Args:
+            params: The job's parameters, each with its value, or None if that is not known yet.
             complete: Whether a missing argument is an error.
         """
-        arguments = json.loads(payload or b"{}")
+        arguments = json.loads(payload or b"{}") | dict(params)
         self.signature.bind_partial(**arguments)  # reports a misspelt name before a missing one
         if complete:
             self.signature.bind(**arguments)
-        self.decode(arguments)
+        self.decode(
+            {key: each for key, each in arguments.items() if params.get(key, ...) is not None}
+        )
 
     @functools.cached_property
     def _annotations(self) -> dict[str, Any]:

@@ -12,10 +12,11 @@ import hashlib
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, fields
 from datetime import datetime
+from typing import Any
 
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import AttemptDetails, Event
@@ -68,6 +69,8 @@ class Context:
         trigger_traceparent: The W3C trace context of the run's trigger, or empty.
         span_traceparent: The trace context of the attempt's OpenTelemetry span, or empty.
         tracestate: The vendor data that accompanies `traceparent`, or empty.
+        params: The values of the job's parameters. A handler that is not raw also receives them as
+            keyword arguments.
         control: Used by the worker. Handlers do not need it.
 
     Example:
@@ -104,6 +107,7 @@ class Context:
     trigger_traceparent: str = ""
     span_traceparent: str = ""
     tracestate: str = ""
+    params: Mapping[str, Any] = field(default_factory=dict)
     control: Control = field(repr=False)
 
     @property

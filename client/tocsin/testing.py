@@ -27,7 +27,7 @@ from tocsin.errors import ControlFlow
 from tocsin.types import Event, Run
 from tocsin.worker import Worker
 from tocsin.worker._attempt import Setting, call_arguments, encoded_result
-from tocsin.worker._declared import as_handler, job_arguments
+from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._session import Session
 
 if TYPE_CHECKING:
@@ -129,10 +129,11 @@ def run_handler(
         stopped: An exception for `check()` to raise from the start, such as `Cancelled("test")`.
         arguments: Handler arguments whose names clash with these options.
         payload: The bytes for a raw handler, instead of arguments.
-        more_arguments: The handler's arguments.
+        more_arguments: The handler's arguments, including the job's parameters.
 
     Raises:
         AttemptFailed: A worker would reject the arguments or the result.
+        ValueError: A declared function's job does not allow the value of a parameter.
 
     Example:
         >>> run_handler(report, region="eu").result
@@ -144,6 +145,11 @@ def run_handler(
     control = _Recording(progress, checkpoints, seconds)
     if stopped is not None:
         control.stop(stopped)
+    handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
+    params = {}
+    if handler is not function:
+        given = job_arguments(function) | given
+        params = param_values(job_params(function), given)
     context = Context(
         run=run,
         job=run.rpartition("/")[0],
@@ -162,12 +168,10 @@ def run_handler(
         worker_id="test",
         checkpoint=checkpoint,
         event=event,
+        params=params,
         control=control,
     )
     raw = payload is not None
-    handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
-    if handler is not function:
-        given = job_arguments(function) | given
     sent = payload if payload is not None else _values.encode(given)
     call = call_arguments(function.__name__, handler, context, sent, raw=raw)
 
@@ -437,6 +441,7 @@ class Cluster:
             self._embedded.addresses,
             uniform=lambda least, most: least,
             dial=self._embedded.wire.dial,
+            wall_ms=self._embedded.wall_ms,
         )
 
     async def _welcomed(self, session: Session, welcomes: int) -> None:

@@ -19,6 +19,7 @@ from tocsin._items import items
 from tocsin._needs import JobTimes, Need
 from tocsin.calendar import OnExcluded, WideChangeProgress
 from tocsin.diagnostics import Stall
+from tocsin.params import Param
 from tocsin.schedule import Schedule
 
 __all__ = [
@@ -454,6 +455,7 @@ class Job:
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        params: The values that an operator may set when triggering the job, at most 32.
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
         held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
@@ -535,6 +537,7 @@ class Job:
     catchup_count: int = 0
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None
+    params: Sequence[Param] = ()
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -547,6 +550,10 @@ class Job:
             given = (self.needs,) if isinstance(self.needs, Need) else items(self.needs)
             needs = tuple(each if isinstance(each, Need) else Need(each) for each in given)
             object.__setattr__(self, "needs", needs)
+        if self.params != ():
+            if not all(isinstance(each, Param) for each in self.params):
+                raise TypeError(f"params: got {self.params!r}, expected a list of Param")
+            object.__setattr__(self, "params", tuple(self.params))
 
     @staticmethod
     def json(**arguments: Any) -> bytes:
@@ -706,6 +713,8 @@ class Run:
             started, or if there is no deadline.
         output_dropped: Its result or last error message was dropped to stay within
             `limits.total_outputs`.
+        params: The final values of its job's parameters, as text. Empty for a viewer.
+        payload: What its handler receives. Only `get_run` sets it, and not for a viewer.
     """
 
     name: str
@@ -740,6 +749,8 @@ class Run:
     output_dropped: bool = False
     uncounted_drains_left: int = 0
     awaits_needs: bool = False
+    params: Mapping[str, str] = field(default_factory=dict, hash=False)
+    payload: bytes = field(default=b"", compare=False)
 
     @property
     def job(self) -> str:
@@ -831,10 +842,14 @@ class Trigger:
     Attributes:
         job: The job's name.
         payload: Replaces the job's payload for this run.
+        params, args, env: As in `Client.trigger`.
     """
 
     job: str
     payload: bytes | None = None
+    params: Mapping[str, Any] | None = None
+    args: Mapping[str, Any] | None = None
+    env: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ import pytest
 from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_2
-from tocsin import AsyncClient, FailedPrecondition, Job
+from tocsin import AsyncClient, FailedPrecondition, Job, Param, Trigger
 
 
 @pytest.mark.parametrize("release", [V0_2], ids=["0.2.0"])
@@ -35,6 +35,10 @@ async def check_that_new_pauses_are_rejected(client):
         lambda: client.pause_queue("default", until=datetime.now(UTC) + timedelta(hours=1)),
         lambda: client.create_job(paused),
         lambda: client.apply_jobs([paused]),
+        lambda: client.apply_job("b", handler="h", params=[Param("day")]),
+        lambda: client.trigger("a", params={"day": "1"}),
+        lambda: client.trigger("a", args={"dry_run": True}),
+        lambda: client.trigger_many([Trigger("a", env={"A": "1"})]),
     ):
         with pytest.raises(FailedPrecondition, match="too old"):
             await call()

@@ -60,12 +60,14 @@ async def test_a_backfill_gives_each_run_of_the_chain_its_day(cluster):
 
 
 async def test_a_covered_period_is_passed_on_and_a_trigger_passes_none(cluster):
-    await cluster.client.trigger("extract")
-    await cluster.client.pause_job("extract", until=day(12) + timedelta(hours=1))
+    await cluster.client.pause_job("extract")
     await cluster.advance(day(12) + timedelta(hours=1))
+    await cluster.client.resume_job("extract")
+    await cluster.advance("1m")
+    await cluster.client.trigger("extract")  # two days on, so the client must use the virtual clock
     await cluster.advance("1m")
     periods = [(c.covers_from, c.covers_to, c.covers_count) for c in seen(cluster, "load")]
-    assert periods == [(None, None, 0), (day(10), day(12), 3)]
+    assert periods == [(day(10), day(12), 3), (None, None, 0)]
 
 
 async def test_an_inherited_time_is_no_occurrence_of_a_job_with_its_own_schedule(cluster):

@@ -21,6 +21,7 @@ from tocsin._convert.common import (
     wire_duration,
 )
 from tocsin._convert.needs import from_job_times, from_need, to_need
+from tocsin._convert.params import from_param, to_param
 from tocsin._convert.run import status_reason
 from tocsin._convert.stalls import from_stall
 from tocsin._items import items
@@ -84,6 +85,7 @@ def definition_of(job: Job) -> bytes:
         or job.labels
         or job.exclusions
         or job.notify
+        or job.params
         or job.retry_policy
         or job.payload_hidden
     ):
@@ -101,6 +103,8 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         message.payload_hidden = True  # so that the cluster rejects it
     if job.labels:
         message.labels.update(job.labels)
+    if job.params:
+        message.params.extend(map(to_param, job.params))
     if job.exclusions:
         message.exclusions.extend(items(job.exclusions))
     if job.notify is not None:
@@ -212,6 +216,7 @@ def from_job(message: job_pb2.Job) -> Job:
         finish_within=optional_duration(message, "finish_within") or None,
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
+        params=tuple(map(from_param, message.params)),
         held=message.held,
         resume_time=optional_time(message, "resume_time"),
         held_run_count=message.held_run_count,

@@ -53,6 +53,8 @@ def from_run(message: run_pb2.Run) -> Run:
         max_attempts=message.max_attempts,
         refused_report_count=message.refused_report_count,
         upstream=message.upstream,
+        params=dict(sorted(message.params.items())) if message.params else {},
+        payload=message.payload,
         event=optional_event(message),
         checkpoint_size=message.checkpoint_size,
         hand_retry_count=message.hand_retry_count,

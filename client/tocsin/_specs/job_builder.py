@@ -15,7 +15,7 @@ from tocsin._specs.job_fields import (
     WORK_FIELDS,
     Field,
 )
-from tocsin._specs.payload import check_json, check_stock
+from tocsin._specs.payload import check_json, check_params, check_stock
 from tocsin._specs.relative_times import RelativeTime, resolve_time
 from tocsin._specs.times import known_zone
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
@@ -40,13 +40,15 @@ def build_job(name: str, options: Mapping[str, Any]) -> Job:
         SpecError: the values conflict, or one of them would be ignored.
     """
     handler, payload = _work(options)
-    return Job(
+    job = Job(
         name=name,
         handler=handler,
         payload=payload,
         schedules=tuple(schedules_of(options)),
         **attributes_of(ATTRIBUTE_FIELDS, options),
     )
+    check_params(job)
+    return job
 
 
 def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[str, Any]:

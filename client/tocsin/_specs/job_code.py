@@ -13,10 +13,13 @@ from tocsin import _values
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
 from tocsin._parameters import Parameters
+from tocsin._specs import job_params
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
+from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration, shown_duration
 from tocsin._specs.values import AFTER, NEED
+from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Need
 from tocsin.worker._declared import is_declared
@@ -77,13 +80,18 @@ def read(parameters: Parameters, options: Mapping[str, Any]) -> Declaration:
             Fault("schedule", "expected Cron, Every or At; for text, use cron, every or at")
         )
     payload = _payload(keys.pop("args", {}), faults)
+    params = _params(keys.pop("params", ()), parameters, faults)
     parsed = Parsed(_node(keys, line), faults, [])
     job = job_from(parsed)
     if job is not None and APP_LABEL in job.labels:
         faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
     if job is None or faults:
         raise ValueError(f"{where}: {'; '.join(map(str, faults))}")
-    job = replace(job, payload=payload, schedules=(*job.schedules, *objects))
+    job = replace(job, payload=payload, schedules=(*job.schedules, *objects), params=params)
+    try:
+        check_params(job)
+    except ValueError as error:
+        raise ValueError(f"{where}: {error}") from None
     warnings = tuple(f"{where}: {warning}" for warning in parsed.warnings)
     return Declaration(Document(where, job, parsed.node), parameters, warnings)
 
@@ -108,6 +116,25 @@ def _take_schedules(keys: dict[str, Any]) -> list[Schedule]:
             if others := [each for each in listed if each not in found]:
                 keys[key] = others
     return objects
+
+
+def _params(given: Any, parameters: Parameters, faults: list[Fault]) -> tuple[Param, ...]:
+    """Reads names, `Param` values or a job file's mapping. The signature fills in the rest."""
+    if isinstance(given, list | tuple) and all(isinstance(each, Param | str) for each in given):
+        objects = {each.name: each for each in given if isinstance(each, Param)}
+        written = job_params.written(list(objects.values()))
+        names = [each if isinstance(each, str) else each.name for each in given]
+        given = {name: written.get(name, {}) for name in names}
+    if not isinstance(given, Mapping):
+        faults.append(Fault("params", "expected a list of names or of Param, or a mapping"))
+        return ()
+    declared = {}
+    for name, value in given.items():
+        own = value if isinstance(value, Mapping) else {"default": value}
+        declared[name] = {**parameters.declaration(name), **own}
+        if declared[name].get("default", ...) is None and "default" not in own:
+            faults.append(Fault(f"params.{name}", "a parameter cannot default to None"))
+    return job_params.read(declared, faults)
 
 
 def _payload(args: object, faults: list[Fault]) -> bytes:

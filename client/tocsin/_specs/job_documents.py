@@ -11,8 +11,8 @@
     labels: {team: pay}
 
 Nothing is guessed: a value is read by the option of that name, so what is good there is good here.
-Numbers, true, false and null have their JSON meaning only in `args`, `http` and `kubernetes`,
-unless quoted. All faults of all documents are found before anything is sent.
+Numbers, true, false and null have their JSON meaning only in `args`, `params`, `http` and
+`kubernetes`, unless quoted. All faults of all documents are found before anything is sent.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from typing import Any
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.files import MIB
 from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
+from tocsin._specs import job_params
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
@@ -317,7 +318,10 @@ def job_from(parsed: Parsed, folder: str = "", default_cwd: str = "") -> Job | N
     if "payload_base64" in tree:
         values["payload_base64"] = tree.pop("payload_base64")
     schedules = tree.get("schedules")
+    declared = tree.pop("params") if tree.get("params") is not None else None
     options = reader.options(tree, FIELDS, "")
+    if declared is not None and (declared := _json_of(node, "params", reader)) is not None:
+        options["params"] = job_params.read(declared, faults)
     cwd = options["cwd"] or default_cwd
     # Nothing expands ~ or $HOME, so they stay errors.
     if folder and options["command"] and cwd and not cwd.startswith(("/", "~", "$")):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
+from tocsin._specs import job_params
 from tocsin._specs.cron_dialects import Dialect
 from tocsin._specs.times import zone_name
 from tocsin._specs.values import (
@@ -16,6 +17,7 @@ from tocsin._specs.values import (
     DURATION,
     INSTANT,
     NEED,
+    PARAM,
     PAYLOAD,
     Choice,
     Flag,
@@ -70,6 +72,8 @@ class Field:
                 return None
         if isinstance(self.kind, Pairs):
             return dict(sorted(value.items()))
+        if self.kind is PARAM:
+            return job_params.written(value)
         if self.repeated:
             return [self.kind.write(item) for item in value]
         return self.kind.write(value)
@@ -249,6 +253,15 @@ ATTRIBUTE_FIELDS = (
         "Fail a run that has waited this long for --needs.",
         attribute="needs_timeout",
         default="24h",
+    ),
+    Field(
+        "params",
+        PARAM,
+        "Declare a parameter that a trigger can set. TYPE is string, integer, number, "
+        "boolean or date.",
+        attribute="params",
+        repeated=True,
+        option="param",
     ),
     Field(
         "content_type",

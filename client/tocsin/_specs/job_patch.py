@@ -11,7 +11,8 @@ from typing import Any
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, FIELDS, SCHEDULE_FIELDS, WORK_FIELDS, Field
-from tocsin._specs.values import Pairs
+from tocsin._specs.payload import check_params
+from tocsin._specs.values import PARAM, Pairs
 from tocsin.client._handlers import with_overlap_for_needs
 from tocsin.schedule import At, Every, Schedule, duration
 from tocsin.types import Job
@@ -38,7 +39,9 @@ class Patch:
         for text in unset:
             name, dot, item = text.partition(".")
             field = _BY_NAME.get(name.replace("-", "_"))
-            if field is None or (dot and not isinstance(field.kind, Pairs)):
+            if field is None or (
+                dot and not isinstance(field.kind, Pairs) and field.kind is not PARAM
+            ):
                 raise SpecError(
                     f"--unset {text}: expected an option name, such as jitter or env.NAME"
                 )
@@ -70,13 +73,19 @@ class Patch:
             job = replace(job, needs_timeout=None)
         if self._among(SCHEDULE_FIELDS):
             job = replace(job, schedules=self._schedules(job.schedules))
-        return self._with_work(job) if self._among(WORK_FIELDS) else job
+        job = self._with_work(job) if self._among(WORK_FIELDS) else job
+        check_params(job)
+        return job
 
     def _among(self, fields: Sequence[Field]) -> list[Field]:
         return [field for field in fields if field.key in self._named]
 
     def _value(self, field: Field, old: Any) -> Any:
         kept = field.unset if field.key in self._cleared else old
+        if field.kind is PARAM:
+            named = {each.name: each for each in (*kept, *self._given.get(field.key, ()))}
+            gone = self._removed.get(field.key, ())
+            return tuple(each for name, each in named.items() if name not in gone)
         if not isinstance(field.kind, Pairs):
             return self._given.get(field.key, kept)
         removed = self._removed.get(field.key, ())

@@ -15,6 +15,7 @@ from tocsin._specs.job_code import APP_LABEL, Declaration
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_stranded import review_edits
+from tocsin._specs.job_upstream import resolved
 from tocsin.errors import (
     AlreadyExists,
     Conflict,
@@ -47,7 +48,9 @@ def sync(
     move_runs: bool = False,
 ) -> SyncReport:
     """See `Worker.sync`."""
+    ambiguous: list[str] = []
     documents = [_owned(each.document, app) for each in declarations]
+    documents = resolved(client, documents, ambiguous.append)
     errors = list(_argument_errors(declarations))
     if circular := cycles(documents):
         raise SyncError([*errors, *map(str, circular)])
@@ -98,7 +101,11 @@ def sync(
         paused=paused,
         diff=tuple(line for change in changes for line in change.lines()),
         moved=review.moved,
-        warnings=(*(text for each in declarations for text in each.warnings), *review.warnings),
+        warnings=(
+            *(text for each in declarations for text in each.warnings),
+            *ambiguous,
+            *review.warnings,
+        ),
     )
 
 
@@ -121,7 +128,8 @@ def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
         # A job that runs only on demand can get its other arguments from each trigger.
         automatic = bool(job.schedules or job.after or job.notify)
         try:
-            each.parameters.check(job.payload, complete=automatic)
+            defaults = {param.name: param.default for param in job.params}
+            each.parameters.check(job.payload, defaults, complete=automatic)
         except (TypeError, ValueError) as error:
             yield f"{each.document.where}: args: {error}"
 

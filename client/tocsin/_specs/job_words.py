@@ -130,6 +130,14 @@ def payload_words(job: Job) -> str:
     return _text(job.payload.decode("utf-8", "replace"))
 
 
+def input_words(handler: str, payload: bytes) -> dict[str, str]:
+    """What a run was given, by the keys of a job file."""
+    if not payload:
+        return {}
+    work = _work(Job(name="", handler=handler, payload=payload))
+    return {key: _text(value) for key, value in work.items() if key != "handler"}
+
+
 def _work(job: Job) -> Mapping[str, Any]:
     """What is run, by the keys with which a document would say it."""
     if job.handler == SHELL_HANDLER:

@@ -6,6 +6,7 @@ import json
 from typing import Any, Never
 
 from tocsin._specs.errors import SpecError
+from tocsin.params import BUILT_IN_HANDLERS
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
@@ -65,6 +66,24 @@ def check_own(job: Job, payload: bytes) -> None:
             f"quote it for your shell; the content type of {job.name} is {job.content_type}",
         )
     check_stock(job.handler, payload)
+
+
+def json_object(payload: bytes) -> dict[str, Any] | None:
+    """The members of a payload, or None if it is not a JSON object."""
+    try:
+        found = json.loads(payload)
+    except (ValueError, RecursionError):
+        return None
+    return found if isinstance(found, dict) else None
+
+
+def check_params(job: Job) -> None:
+    """Raises SpecError if a parameter would replace one of a job's arguments."""
+    if job.params and job.handler not in BUILT_IN_HANDLERS:
+        arguments = json_object(job.payload) or {}
+        for param in job.params:
+            if param.name in arguments:
+                raise SpecError(f"{param.name} is both an argument and a parameter; keep one")
 
 
 def _read_json(payload: bytes, option: str, advice: str) -> object:

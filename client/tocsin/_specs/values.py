@@ -10,6 +10,7 @@ from typing import Any
 from tocsin._input.files import parse_payload
 from tocsin._needs import CHOICES
 from tocsin._specs.errors import SpecError
+from tocsin._specs.job_params import parse_option
 from tocsin._specs.relative_times import parse_time
 from tocsin._specs.times import parse_duration, shown_duration, shown_instant
 from tocsin.types import After, AfterCondition, Need
@@ -146,4 +147,5 @@ NEED = Options("JOB[:OPTION=VALUE,...]", _parse_need, _write_need)
 AFTER = Text("JOB[:CONDITION]", _parse_after, _write_after)
 DURATION = Text("DURATION", parse_duration, shown_duration)
 INSTANT = Text("TIME", parse_time, shown_instant)
+PARAM = Text("NAME[:TYPE][=DEFAULT]", parse_option)  # a mapping in files; see job_params.py
 PAYLOAD = Text("JSON|@FILE", parse_payload)

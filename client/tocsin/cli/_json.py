@@ -15,6 +15,8 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from tocsin import access, calendar, diagnostics, types, usage
+from tocsin._convert.params import to_param
+from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every
 from tocsin.v1 import (
     access_pb2,
@@ -104,6 +106,8 @@ def instant_json(value: datetime) -> str:
 def _filled(value: object) -> Message:
     if isinstance(value, Cron | Every | At):
         return _filled_schedule(value)
+    if isinstance(value, Param):
+        return to_param(value)
     message = next(MESSAGES[kind] for kind in type(value).__mro__ if kind in MESSAGES)()
     for field in message.DESCRIPTOR.fields:
         _set(message, field, getattr(value, field.name))

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from tocsin._display import last_line
+from tocsin._display import escape, last_line
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.errors import Unavailable, WaitTimeout
@@ -87,6 +87,7 @@ def print_run(run: Run) -> None:
             ),
             ("progress", f"{run.progress:.0%}"),
             ("handler", f"{run.handler} on queue {run.queue}"),
+            *_input_fields(run),
             *_result_fields(run),
             *_detail_fields(run),
             ("idempotency key", run.idempotency_key),
@@ -176,6 +177,18 @@ def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
         if isinstance(found, dict) and other_key in found and isinstance(found.get(text_key), str):
             return found.pop(text_key), found
     return None, {}
+
+
+def _input_fields(run: Run) -> list[tuple[str, str | list[str]]]:
+    from tocsin._specs.job_words import input_words  # noqa: PLC0415 - it loads YAML
+
+    params = [escape(f"{name}={value}") for name, value in run.params.items()]
+    # A delivery's payload is its destination, which may hold a secret.
+    words = {} if run.event else input_words(run.handler, run.payload)
+    return [
+        *([("params", params)] if params else []),
+        *((key.replace("_", " "), _output.lines_of(text)) for key, text in words.items()),
+    ]
 
 
 def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:

@@ -18,6 +18,7 @@ from tocsin import _values
 from tocsin._parameters import Parameters, misfit
 from tocsin.calendar import OnExcluded
 from tocsin.errors import NotAHandler
+from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Job, MisfirePolicy, Need, Notify, OverlapPolicy, RetryPolicy
 
@@ -66,6 +67,7 @@ class JobFields(TypedDict, total=False):
     finish_within: timedelta | None
     pause_after_failures: int
     start_paused: bool
+    params: Sequence[Param]
     start_deadline: timedelta | None
     max_concurrent_runs: int
     concurrency_key: str
@@ -117,11 +119,8 @@ def job_of(
         raise TypeError(
             f"{key} is a key of job files and @worker.job; here, use {_FILE_WORDS[key]}"
         )
-    if "schedules" in fields:  # as `Job` calls it
-        if schedule != ():
-            raise TypeError("give schedule or schedules, not both")
-        schedule, fields = fields["schedules"], fields.copy()
-        del fields["schedules"]
+    if "schedules" in fields and schedule != ():
+        raise TypeError("give schedule or schedules, not both")
     if args is not None and "payload" in fields:
         raise TypeError("args and payload are mutually exclusive")
     if isinstance(handler, str):
@@ -133,11 +132,16 @@ def job_of(
         if args is not None and raw:
             raise TypeError(f"handler {name!r} takes raw bytes: pass payload, not args")
         if not raw and "payload" not in fields:
-            _check_fit(handler, name, args or {})
+            params = {
+                each.name: None for each in fields.get("params", ()) if isinstance(each, Param)
+            }
+            _check_fit(handler, name, {**(args or {}), **params})
+    schedule = fields.get("schedules", schedule)
     schedules = (schedule,) if isinstance(schedule, Cron | Every | At | str) else tuple(schedule)
     if args is not None:
         fields = {**fields, "payload": _json(args)}
-    return Job(name=job or name, handler=name, schedules=schedules, **fields)
+    complete: JobFields = {**fields, "schedules": schedules}
+    return Job(name=job or name, handler=name, **complete)
 
 
 def _only(queues: Sequence[str], name: str) -> str:

@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Unpack
 
 from tocsin import _convert
+from tocsin._convert.params import put_input
 from tocsin._items import items
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
@@ -43,10 +44,13 @@ BATCH_JOBS = 500  # of one ApplyJobs call,
 BATCH_BYTES = 1024 * 1024  # and about so many bytes,
 BATCHES_MAX = 4  # and so many calls at a time
 _NEWER_FIELDS = "a setting of this job that release 0.3.0 added"
+_INPUT = "the params, args or env of a trigger"
 
 
 def _is_newer(job: Job) -> bool:
     """Whether a leader before 0.3.0 would silently drop a safeguard of this job."""
+    if job.params:
+        return True
     if job.notify is not None and (job.notify.after_failures or job.notify.summary):
         return True
     if job.needs or job.keep_runs or job.uncounted_drains:
@@ -426,6 +430,9 @@ class JobCalls(RunCalls):
         request_id: str | None = None,
         at: datetime | None = None,
         delay: timedelta | str | float | None = None,
+        params: Mapping[str, Any] | None = None,
+        args: Mapping[str, Any] | None = None,
+        env: Mapping[str, str] | None = None,
     ) -> AsyncTriggeredRun:
         """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
@@ -440,16 +447,21 @@ class JobCalls(RunCalls):
                 the run is due at once. `cancel_runs` cancels a waiting run.
             delay: The run waits this long: a timedelta, text such as `1h30m`, or seconds. At most
                 366 days. A repeated call keeps the first due time.
+            params: Values for the parameters that the job declares. The others keep their defaults.
+            args: Handler arguments to merge into the payload, which keeps its others.
+            env: Variables to add to those of a job that runs a command.
 
         Raises:
             NotFound: The job does not exist.
             InvalidArgument: The name or request ID is invalid, the ID was used for a different
-                request, the payload is too large, or `at` or `delay` is out of range.
+                request, the payload is too large, `at` or `delay` is out of range, or a parameter
+                is unknown, missing or not allowed.
             NotAllowed: The token is invalid or lacks the operator role, or the editor role if
-                `payload` is given.
+                `payload`, `args` or `env` is given.
             Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
-            FailedPrecondition: The cluster's state does not allow the call; see `reason`. `at` and
-                `delay` need every node to run 0.3.0 or later (`SCHEMA_TOO_OLD`).
+            FailedPrecondition: The cluster's state does not allow the call; see `reason`. `at`,
+                `delay`, `params`, `args` and `env` need every node
+                to run 0.3.0 or later (`SCHEMA_TOO_OLD`).
             Unavailable: No node was reachable within the timeout.
             NoLeader: The cluster had no leader within the timeout.
             DeadlineExceeded: No response arrived within the timeout. The run may exist, so repeat
@@ -475,6 +487,9 @@ class JobCalls(RunCalls):
         )
         if trace := propagation.current():
             request.traceparent, request.tracestate = trace
+        if params or args or env:
+            put_input(request, params, args, env)
+            await self._require_schema(6, _INPUT)
         if at is None and delay is None:
             run = await self._triggers.trigger(request, within=self.timeout)
         else:
@@ -507,6 +522,8 @@ class JobCalls(RunCalls):
             ['JOB_NOT_FOUND']
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
+        if any(each.params or each.args or each.env for each in wanted):
+            await self._require_schema(6, _INPUT)
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
             return await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)

@@ -71,6 +71,7 @@ class Triggers:
         return (
             self._understood
             and len(request.payload_override) <= LARGE_BYTES
+            and not (request.params or request.args or request.env)
             and self._pool.begins(request.request_id)
         )
 

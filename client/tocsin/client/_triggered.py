@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from tocsin import _convert
+from tocsin._convert.params import put_input
 from tocsin._tracing import propagation
 from tocsin.client import _waiting
 from tocsin.errors import ApiError
@@ -199,7 +200,11 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
     trace = propagation.current()
     for number, each in enumerate(triggers):
         payload = None if each.payload is None else _convert.to_payload(each.payload)
-        own_bytes = len(payload or b"")
+        own_bytes, given = len(payload or b""), None
+        if each.params or each.args or each.env:
+            given = job_pb2.TriggerJobsRequest.Trigger()
+            put_input(given, each.params, each.args, each.env)
+            own_bytes += given.ByteSize()
         if batch.triggers and (
             len(batch.triggers) >= BATCH_TRIGGERS or size_bytes + own_bytes > BATCH_BYTES
         ):
@@ -208,6 +213,8 @@ def _batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.T
         added = batch.triggers.add(
             name=each.job, payload_override=payload, request_id=f"{request_id}-{number}"
         )
+        if given is not None:
+            added.MergeFrom(given)
         if trace:
             added.traceparent, added.tracestate = trace
         size_bytes += own_bytes

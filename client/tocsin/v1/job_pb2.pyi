@@ -227,6 +227,42 @@ OCCURRENCE_OUTCOME_MISSED: OccurrenceOutcome.ValueType  # 4
 """Noticed late, and not run under the misfire policy."""
 Global___OccurrenceOutcome: _TypeAlias = OccurrenceOutcome  # noqa: Y015
 
+class _ParamType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ParamTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ParamType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PARAM_TYPE_UNSPECIFIED: _ParamType.ValueType  # 0
+    """The same as STRING."""
+    PARAM_TYPE_STRING: _ParamType.ValueType  # 1
+    """Any text without a NUL character."""
+    PARAM_TYPE_INTEGER: _ParamType.ValueType  # 2
+    """A whole number of magnitude below 2^53."""
+    PARAM_TYPE_NUMBER: _ParamType.ValueType  # 3
+    """A finite number."""
+    PARAM_TYPE_BOOLEAN: _ParamType.ValueType  # 4
+    """`true` or `false`."""
+    PARAM_TYPE_DATE: _ParamType.ValueType  # 5
+    """A date such as `2027-03-01`."""
+
+class ParamType(_ParamType, metaclass=_ParamTypeEnumTypeWrapper):
+    """The type of a parameter."""
+
+PARAM_TYPE_UNSPECIFIED: ParamType.ValueType  # 0
+"""The same as STRING."""
+PARAM_TYPE_STRING: ParamType.ValueType  # 1
+"""Any text without a NUL character."""
+PARAM_TYPE_INTEGER: ParamType.ValueType  # 2
+"""A whole number of magnitude below 2^53."""
+PARAM_TYPE_NUMBER: ParamType.ValueType  # 3
+"""A finite number."""
+PARAM_TYPE_BOOLEAN: ParamType.ValueType  # 4
+"""`true` or `false`."""
+PARAM_TYPE_DATE: ParamType.ValueType  # 5
+"""A date such as `2027-03-01`."""
+Global___ParamType: _TypeAlias = ParamType  # noqa: Y015
+
 class _AuditFaultKind:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -355,6 +391,7 @@ class Job(_message.Message):
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
+    PARAMS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -595,6 +632,12 @@ class Job(_message.Message):
     def resume_time(self) -> _timestamp_pb2.Timestamp:
         """Output only. When the pause ends by itself. Unset if it does not."""
 
+    @_builtins.property
+    def params(self) -> _containers.RepeatedCompositeFieldContainer[Global___Param]:
+        """The values that an operator may set when triggering the job. At most 32, and 32 KiB in all. A
+        job with a schedule or `after` needs a default for each. Not allowed with `notify`.
+        """
+
     def __init__(
         self,
         *,
@@ -659,16 +702,76 @@ class Job(_message.Message):
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         held_run_count: _builtins.int = ...,
         catchup_count: _builtins.int = ...,
+        params: _abc.Iterable[Global___Param] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "finish_within", b"finish_within", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "handler", b"handler", "held", b"held", "held_run_count", b"held_run_count", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "overlap_policy", b"overlap_policy", "params", b"params", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "update_time", b"update_time", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__priority) -> _WhichOneofReturnType__priority | None: ...
 
 Global___Job: _TypeAlias = Job  # noqa: Y015
+
+@_typing.final
+class Param(_message.Message):
+    """A parameter of a job. Its values are written as text, whatever their type."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    DEFAULT_FIELD_NUMBER: _builtins.int
+    CHOICES_FIELD_NUMBER: _builtins.int
+    MINIMUM_FIELD_NUMBER: _builtins.int
+    MAXIMUM_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. 1 to 63 characters from `[a-z0-9_]`, starting with a letter, and not `ctx`."""
+    type: Global___ParamType.ValueType
+    """Default: string."""
+    default: _builtins.str
+    """The value of a run that gives none. If unset, every trigger must give one."""
+    minimum: _builtins.float
+    """The inclusive lower bound of an integer or number."""
+    maximum: _builtins.float
+    """The inclusive upper bound of an integer or number."""
+    description: _builtins.str
+    """What it is for. At most 256 characters."""
+    @_builtins.property
+    def choices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The only values allowed, at most 100. Default: any."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        type: Global___ParamType.ValueType = ...,
+        default: _builtins.str | None = ...,
+        choices: _abc.Iterable[_builtins.str] | None = ...,
+        minimum: _builtins.float | None = ...,
+        maximum: _builtins.float | None = ...,
+        description: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "default", b"default", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "choices", b"choices", "default", b"default", "description", b"description", "maximum", b"maximum", "minimum", b"minimum", "name", b"name", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__default: _TypeAlias = _typing.Literal["default"]  # noqa: Y015
+    _WhichOneofArgType__default: _TypeAlias = _typing.Literal["_default", b"_default"]  # noqa: Y015
+    _WhichOneofReturnType__maximum: _TypeAlias = _typing.Literal["maximum"]  # noqa: Y015
+    _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
+    _WhichOneofReturnType__minimum: _TypeAlias = _typing.Literal["minimum"]  # noqa: Y015
+    _WhichOneofArgType__minimum: _TypeAlias = _typing.Literal["_minimum", b"_minimum"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__default) -> _WhichOneofReturnType__default | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__maximum) -> _WhichOneofReturnType__maximum | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__minimum) -> _WhichOneofReturnType__minimum | None: ...
+
+Global___Param: _TypeAlias = Param  # noqa: Y015
 
 @_typing.final
 class Notify(_message.Message):
@@ -1580,11 +1683,54 @@ Global___ResumeJobResponse: _TypeAlias = ResumeJobResponse  # noqa: Y015
 class TriggerJobRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ParamsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class EnvEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAME_FIELD_NUMBER: _builtins.int
     PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
     TRACESTATE_FIELD_NUMBER: _builtins.int
+    PARAMS_FIELD_NUMBER: _builtins.int
+    ARGS_FIELD_NUMBER: _builtins.int
+    ENV_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -1597,6 +1743,18 @@ class TriggerJobRequest(_message.Message):
     """W3C trace context for the run's attempts. Ignored if invalid, and in a repeated request."""
     tracestate: _builtins.str
     """Accompanies `traceparent`. Ignored if invalid or longer than 512 characters."""
+    args: _builtins.str
+    """A JSON object whose members replace those of the payload, and keep the others. Needs the editor
+    role, and a job whose payload is the arguments of a handler.
+    """
+    @_builtins.property
+    def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Values for the job's parameters, as text. With the defaults, at most 16 KiB as JSON."""
+
+    @_builtins.property
+    def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Variables that are added to those of a job that runs a command. Needs the editor role."""
+
     def __init__(
         self,
         *,
@@ -1605,10 +1763,13 @@ class TriggerJobRequest(_message.Message):
         request_id: _builtins.str = ...,
         traceparent: _builtins.str = ...,
         tracestate: _builtins.str = ...,
+        params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        args: _builtins.str = ...,
+        env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
@@ -1642,6 +1803,46 @@ Global___TriggerJobResponse: _TypeAlias = TriggerJobResponse  # noqa: Y015
 class TriggerJobLaterRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ParamsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class EnvEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAME_FIELD_NUMBER: _builtins.int
     PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
@@ -1649,6 +1850,9 @@ class TriggerJobLaterRequest(_message.Message):
     DELAY_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
     TRACESTATE_FIELD_NUMBER: _builtins.int
+    PARAMS_FIELD_NUMBER: _builtins.int
+    ARGS_FIELD_NUMBER: _builtins.int
+    ENV_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -1659,6 +1863,8 @@ class TriggerJobLaterRequest(_message.Message):
     """W3C trace context, as in `TriggerJobRequest`."""
     tracestate: _builtins.str
     """Accompanies `traceparent`, as in `TriggerJobRequest`."""
+    args: _builtins.str
+    """Arguments to merge into the payload, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -1666,6 +1872,14 @@ class TriggerJobLaterRequest(_message.Message):
     @_builtins.property
     def delay(self) -> _duration_pb2.Duration:
         """The run is due this long after its creation. Whole milliseconds, and not negative."""
+
+    @_builtins.property
+    def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Values for the job's parameters, as in `TriggerJobRequest`."""
+
+    @_builtins.property
+    def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Variables to add to a command, as in `TriggerJobRequest`."""
 
     def __init__(
         self,
@@ -1677,10 +1891,13 @@ class TriggerJobLaterRequest(_message.Message):
         delay: _duration_pb2.Duration | None = ...,
         traceparent: _builtins.str = ...,
         tracestate: _builtins.str = ...,
+        params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        args: _builtins.str = ...,
+        env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
     _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015
@@ -2489,11 +2706,54 @@ class TriggerJobsRequest(_message.Message):
     class Trigger(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
+        @_typing.final
+        class ParamsEntry(_message.Message):
+            DESCRIPTOR: _descriptor.Descriptor
+
+            KEY_FIELD_NUMBER: _builtins.int
+            VALUE_FIELD_NUMBER: _builtins.int
+            key: _builtins.str
+            value: _builtins.str
+            def __init__(
+                self,
+                *,
+                key: _builtins.str = ...,
+                value: _builtins.str = ...,
+            ) -> None: ...
+            _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+            def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+            _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+            def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+            def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+        @_typing.final
+        class EnvEntry(_message.Message):
+            DESCRIPTOR: _descriptor.Descriptor
+
+            KEY_FIELD_NUMBER: _builtins.int
+            VALUE_FIELD_NUMBER: _builtins.int
+            key: _builtins.str
+            value: _builtins.str
+            def __init__(
+                self,
+                *,
+                key: _builtins.str = ...,
+                value: _builtins.str = ...,
+            ) -> None: ...
+            _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+            def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+            _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+            def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+            def WhichOneof(self, oneof_group: _Never) -> None: ...
+
         NAME_FIELD_NUMBER: _builtins.int
         PAYLOAD_OVERRIDE_FIELD_NUMBER: _builtins.int
         REQUEST_ID_FIELD_NUMBER: _builtins.int
         TRACEPARENT_FIELD_NUMBER: _builtins.int
         TRACESTATE_FIELD_NUMBER: _builtins.int
+        PARAMS_FIELD_NUMBER: _builtins.int
+        ARGS_FIELD_NUMBER: _builtins.int
+        ENV_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -2506,6 +2766,16 @@ class TriggerJobsRequest(_message.Message):
         """W3C trace context, as in `TriggerJobRequest`."""
         tracestate: _builtins.str
         """Accompanies `traceparent`, as in `TriggerJobRequest`."""
+        args: _builtins.str
+        """Arguments to merge into the payload, as in `TriggerJobRequest`."""
+        @_builtins.property
+        def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+            """Values for the job's parameters, as in `TriggerJobRequest`."""
+
+        @_builtins.property
+        def env(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+            """Variables to add to a command, as in `TriggerJobRequest`."""
+
         def __init__(
             self,
             *,
@@ -2514,10 +2784,13 @@ class TriggerJobsRequest(_message.Message):
             request_id: _builtins.str = ...,
             traceparent: _builtins.str = ...,
             tracestate: _builtins.str = ...,
+            params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+            args: _builtins.str = ...,
+            env: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "payload_override", b"payload_override"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "name", b"name", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override", "args", b"args", "env", b"env", "name", b"name", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__payload_override: _TypeAlias = _typing.Literal["payload_override"]  # noqa: Y015
         _WhichOneofArgType__payload_override: _TypeAlias = _typing.Literal["_payload_override", b"_payload_override"]  # noqa: Y015

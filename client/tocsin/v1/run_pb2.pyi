@@ -300,6 +300,26 @@ class Run(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ParamsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAME_FIELD_NUMBER: _builtins.int
     IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
@@ -332,6 +352,8 @@ class Run(_message.Message):
     OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     UNCOUNTED_DRAINS_LEFT_FIELD_NUMBER: _builtins.int
     AWAITS_NEEDS_FIELD_NUMBER: _builtins.int
+    PARAMS_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -385,6 +407,8 @@ class Run(_message.Message):
     """How many more attempts a drain may stop without counting. See `Job.uncounted_drains`."""
     awaits_needs: _builtins.bool
     """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
+    payload: _builtins.bytes
+    """The payload that its handler receives. Only GetRun sets it, and not for a viewer."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -431,6 +455,10 @@ class Run(_message.Message):
         the job has no start deadline.
         """
 
+    @_builtins.property
+    def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The final values of its job's parameters, as text. Empty for a caller who is only a viewer."""
+
     def __init__(
         self,
         *,
@@ -466,10 +494,12 @@ class Run(_message.Message):
         output_dropped: _builtins.bool = ...,
         uncounted_drains_left: _builtins.int = ...,
         awaits_needs: _builtins.bool = ...,
+        params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "params", b"params", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

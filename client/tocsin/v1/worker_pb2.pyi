@@ -549,6 +549,7 @@ class Assignments(_message.Message):
         EVENT_FIELD_NUMBER: _builtins.int
         TRACEPARENT_FIELD_NUMBER: _builtins.int
         TRACESTATE_FIELD_NUMBER: _builtins.int
+        PARAMS_FIELD_NUMBER: _builtins.int
         handler: _builtins.str
         """The name of the code to run."""
         queue: _builtins.str
@@ -573,6 +574,8 @@ class Assignments(_message.Message):
         """W3C trace context of the run's trigger, or empty."""
         tracestate: _builtins.str
         """Accompanies `traceparent`."""
+        params: _builtins.str
+        """The run's parameters as a JSON object, or empty. Needs the feature `params`."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -631,10 +634,11 @@ class Assignments(_message.Message):
             event: _run_pb2.Event | None = ...,
             traceparent: _builtins.str = ...,
             tracestate: _builtins.str = ...,
+            params: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "lease", b"lease", "lease_duration", b"lease_duration", "nominal_time", b"nominal_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "params", b"params", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -87,7 +87,8 @@ class Application:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
                 `max_attempts`, and the options of `add_handler` except `raw`. `name`, which can
                 also be the first argument, defaults to the function's name. `handler` defaults to
-                `APP.FUNCTION`. Without a schedule, the job runs only on demand.
+                `APP.FUNCTION`. Without a schedule, the job runs only on demand. `params` can list
+                names, whose types, choices and defaults then come from the function's signature.
 
         Raises:
             ValueError: An option is unknown or invalid, or a name is taken.
@@ -250,7 +251,12 @@ class Application:
         if function.__module__ in sys.modules:
             self._modules.add(function.__module__)
         made = _declared.Triggering(
-            document.name, known.parameters, known.handler, document.job.payload, self._client
+            document.name,
+            known.parameters,
+            known.handler,
+            document.job.payload,
+            document.job.params,
+            self._client,
         ).function()
         declare(made, name, raw=False, queues=(options.get("queue", DEFAULT_QUEUE),))
         return made

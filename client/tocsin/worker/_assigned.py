@@ -49,11 +49,22 @@ class Terms:
             one of them has asked for, since the others will ask for the same.
     """
 
-    __slots__ = ("_group", "attempt", "duration", "handlers", "item", "known", "timeouts", "token")
+    __slots__ = (
+        "_group",
+        "attempt",
+        "duration",
+        "handlers",
+        "has_params",
+        "item",
+        "known",
+        "timeouts",
+        "token",
+    )
 
     def __init__(self, item: worker_pb2.Assignments.Item, group: _Group = _NO_GROUP) -> None:
         self.item = item
         self._group = group
+        self.has_params = bool(item.params)
         count = len(group.runs) or 1
         self.attempt = item.lease.attempt
         self.token = item.lease.fencing_token

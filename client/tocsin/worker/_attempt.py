@@ -262,6 +262,8 @@ class Attempt(Control):
     def field(self, name: str) -> object:
         if name in FIELDS:
             return self._terms.field(name, self._index)
+        if name == "params":  # not in FIELDS, whose values are shared by a group
+            return json.loads(text) if (text := self._terms.item.params) else {}
         if name == "idempotency_key":
             return self._terms.idempotency_key(self.name, self._index)
         if name == "job":
@@ -370,7 +372,9 @@ class Attempt(Control):
         coroutine: Coroutine[Any, Any, Any]
         if self._host.traced or self._host.hooks is not None:
             coroutine = self._wrapped_async(handler, context)
-        elif handler.takes_nothing and self._payload in _NO_ARGUMENTS:
+        elif (
+            handler.takes_nothing and self._payload in _NO_ARGUMENTS and not self._terms.has_params
+        ):
             coroutine = handler.function(context)
         else:
             coroutine = self._call(handler, context)()
@@ -558,6 +562,7 @@ def call_arguments(
             kind=PAYLOAD_INVALID,
             retryable=False,
         )
+    arguments.update(context.params)
     try:
         _check_fit(function, tuple(arguments))
     except TypeError as error:

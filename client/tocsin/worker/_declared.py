@@ -7,7 +7,7 @@ import contextlib
 import functools
 import inspect
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
@@ -19,6 +19,7 @@ from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
 from tocsin.client._triggered import TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
+from tocsin.params import Param, allowed, text_of
 from tocsin.types import Run
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempt import ARGUMENTS_INVALID
@@ -56,6 +57,8 @@ class JobFunction(Protocol[_P, _R_co]):
     def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
         """Creates a run with these arguments, apart from `ctx`. They extend the job's `args`.
 
+        Those that the job declares in `params` are sent as parameters, which an operator may set.
+
         Raises:
             TypeError, ValueError: The arguments do not match the function. Nothing was sent.
             NotFound: The job has not been synced.
@@ -84,6 +87,7 @@ class Triggering:
     parameters: Parameters
     handler: _Function
     job_payload: bytes
+    job_params: Sequence[Param]
     default_client: Callable[[], Client]
     client: Client | AsyncClient | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
@@ -109,17 +113,33 @@ class Triggering:
         vars(made).update(
             {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_payload": self.job_payload}
         )
+        vars(made)["_tocsin_params"] = self.job_params
         return cast("JobFunction[..., Any]", made)
 
     def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
+        payload, params = self._input(args, kwargs, needs_params=False)
+        if params:
+            raise TypeError(f"{self.name}: pass {', '.join(params)} to the trigger as params")
+        return payload or _values.encode(json.loads(self.job_payload or b"{}"))
+
+    def _input(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], *, needs_params: bool = True
+    ) -> tuple[bytes | None, dict[str, Any]]:
+        """Splits a call into a payload, if it changes the job's, and values of parameters."""
         try:
             given = self.parameters.named(args, kwargs)
+            params = {
+                each.name: given.pop(each.name) for each in self.job_params if each.name in given
+            }
             payload = _values.encode(json.loads(self.job_payload or b"{}") | given)
-            self.parameters.check(payload, complete=True)
+            values = param_values(self.job_params, {**self.options.get("params", {}), **params})
+            if not needs_params:
+                values = {each.name: None for each in self.job_params}
+            self.parameters.check(payload, values, complete=True)
         except (TypeError, ValueError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"{self.name}: {error}") from None
-        return payload
+        return payload if given else None, params
 
     def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
         if isinstance(self.client, AsyncClient):
@@ -149,9 +169,14 @@ class Triggering:
         return replace(self, client=client or self.client, options=options).function()
 
     def _request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        payload = self.payload(*args, **kwargs)
+        payload, params = self._input(args, kwargs)
         # Replacing the payload needs a higher role, so it is sent only if it adds something.
-        return {**self.options, "payload": payload if args or kwargs else None}
+        request = {**self.options, "payload": payload}
+        return (
+            request | {"params": {**self.options.get("params", {}), **params}}
+            if params
+            else request
+        )
 
 
 def _refuse(name: str, attribute: str, call: str, /, *args: Any, **kwargs: Any) -> None:
@@ -184,6 +209,24 @@ def as_handler(function: _Function) -> _Function:
 def job_arguments(function: _Function) -> dict[str, Any]:
     """The `args` of a declared function's job."""
     return dict(json.loads(vars(function)["_tocsin_payload"] or b"{}"))
+
+
+def job_params(function: _Function) -> Sequence[Param]:
+    """The `params` of a declared function's job."""
+    return cast("Sequence[Param]", vars(function)["_tocsin_params"])
+
+
+def param_values(params: Sequence[Param], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Checks given values as the cluster would, and fills in defaults. Raises ValueError."""
+    values = {}
+    for param in params:
+        value = given.get(param.name, param.default)
+        try:
+            if value is not None or param.name in given:
+                values[param.name] = allowed(param, text_of(value))
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"parameter {param.name}: {error}") from None
+    return values
 
 
 def make_handler(parameters: Parameters) -> _Function:

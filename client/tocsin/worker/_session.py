@@ -51,7 +51,7 @@ REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the messag
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
 BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
 GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
-FEATURES: tuple[str, ...] = ()  # the optional parts of an assignment that this library acts on
+FEATURES = ("params",)  # the optional parts of an assignment that this library acts on
 
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # bytes: the result of an attempt that succeeded

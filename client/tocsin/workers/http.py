@@ -42,6 +42,7 @@ from tocsin.workers.http_payload import (
     filled,
     is_header_text,
     quoted,
+    with_params,
 )
 
 __all__ = ["AddressPolicy", "Proxy", "create_http_worker", "run_http"]
@@ -151,6 +152,8 @@ def run_http(
     if body is None and payload.body is not None:
         body = filled(payload.body, values).encode()
     url = filled(payload.url, values, in_url=True)
+    if context.params:
+        url, body = with_params(url, body, context.params)
     timeout_s = min(payload.timeout_s or _TIMEOUT_S_MAX, context.remaining() + _STOP_MARGIN_S)
     transport = Transport(policy or AddressPolicy(), tls or client_context(), proxy, timeout_s)
     masker = Masker(_spellings([*mask, *secret.values()]))

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tocsin.errors import TocsinError
+from tocsin.params import text_of
 from tocsin.worker._secrets import NAME_RULE, is_secret_name
 
 HANDLER = "http"
@@ -243,6 +244,26 @@ def filled(text: str, values: Mapping[str, str], *, in_url: bool = False) -> str
         return urllib.parse.quote(found, safe="") if in_url else found
 
     return _PLACE.sub(value, text)
+
+
+def with_params(
+    url: str, body: bytes | None, params: Mapping[str, Any]
+) -> tuple[str, bytes | None]:
+    """Adds parameters as fields of a body that is a JSON object, or else as query values."""
+    try:
+        fields = json.loads(body or b"")
+    except (ValueError, RecursionError):
+        fields = None
+    if isinstance(fields, dict):
+        return url, json.dumps({**fields, **params}).encode()
+    base, _, query = url.partition("#")[0].partition("?")
+    kept = [
+        pair
+        for pair in query.split("&")
+        if pair and urllib.parse.unquote_plus(pair.partition("=")[0]) not in params
+    ]
+    added = [f"{name}={urllib.parse.quote(text_of(params[name]), safe='')}" for name in params]
+    return f"{base}?{'&'.join(kept + added)}", body
 
 
 def _check_places(where: str, text: str) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
+from tocsin.params import text_of
 from tocsin.worker._secrets import Secrets
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -109,6 +110,9 @@ def attempt_variables(context: Context) -> dict[str, str]:
         TOCSIN_IDEMPOTENCY_KEY=context.idempotency_key,
         TOCSIN_FENCING_TOKEN=str(context.fencing_token),
         TOCSIN_COVERS_COUNT=str(context.covers_count),
+    )
+    env.update(
+        {f"TOCSIN_PARAM_{name.upper()}": text_of(value) for name, value in context.params.items()}
     )
     if context.upstream_run:
         env["TOCSIN_UPSTREAM_RUN"] = context.upstream_run

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.admission import params
 from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
@@ -184,6 +185,7 @@ def job_spec(
         finish_within_ms=_finish_within(job, field, faults),
         pause_after_failures=_pause_after_failures(job, field, faults),
         start_paused=job.start_paused,
+        params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),
         start_deadline_ms=_start_deadline(job, field, faults),
         max_concurrent_runs=_concurrent(
@@ -237,6 +239,7 @@ class SpecReader:
         else:
             spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
         valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX
+        valid = valid and not spec.params  # whether they need defaults depends on the schedules
         if (base is None or known is None) and valid and not has_relative_names(spec):
             for cache in (self._policies, self._schedules):
                 if len(cache) >= CACHED_MAX:

@@ -20,7 +20,7 @@ from tocsin.cli._files import BadInput, list_files, warn
 from tocsin.cli._grants import grant
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.crontab import import_
-from tocsin.cli.job.files import note_past, read_files
+from tocsin.cli.job.files import note_past, read_files, with_full_names
 from tocsin.client import Client
 from tocsin.errors import NotFound
 from tocsin.types import Applied
@@ -69,6 +69,7 @@ class Source:
 
     def _apply(self, client: Client) -> None:
         read = read_files(list_files([str(self.path)], recursive=True).files, default_cwd=".")
+        read = with_full_names(client, read)
         if read.faults:
             raise BadInput(BadDocuments(read.faults).format_message())
         documents = read.good

@@ -187,6 +187,8 @@ class TriggerJob(Command, frozen=True, tag=7):
     # The run is due after the delay, counted from the entry's time, and not before `at_time_ms`.
     delay_ms: Annotated[int, Since(6)] = 0
     at_time_ms: Annotated[int, Since(6)] = 0
+    params: Annotated[bytes, Since(6)] = b""  # see `Origin.params`
+    version: Annotated[int, Since(6)] = 0  # of the job that its input was checked against; 0: none
 
 
 class Fire(Command, frozen=True, tag=8):

@@ -64,6 +64,7 @@ TRAITS = {
     "start_paused": Trait.LINK,
     "needs": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE | Trait.GATE,
     "needs_timeout_ms": Trait.NONE,
+    "params": Trait.EXECUTION | Trait.GATE,
 }
 
 

@@ -307,6 +307,18 @@ class RetryPolicy(Record, frozen=True):
     non_retryable_errors: tuple[str, ...] = ()
 
 
+class Param(Record, frozen=True):
+    """A value that a trigger may set. Values are text; `tocsin.params` gives them meaning."""
+
+    name: str
+    type: str = "STRING"
+    default: str | None = None  # None: every trigger must give a value
+    choices: tuple[str, ...] = ()
+    minimum: float | None = None
+    maximum: float | None = None
+    description: str = ""
+
+
 class JobSpec(Record, frozen=True):
     """What a user defines; a job's version names one of these for ever."""
 
@@ -344,6 +356,7 @@ class JobSpec(Record, frozen=True):
     start_paused: Annotated[bool, Since(6)] = False  # read only when the job is created
     needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
     needs_timeout_ms: Annotated[int, Since(6)] = 0
+    params: Annotated[tuple[Param, ...], Since(6)] = ()
 
 
 class AlertState(Record, frozen=True):
@@ -482,6 +495,12 @@ class Origin(Record, frozen=True):
     # The period of the upstream run. It is no occurrence of this job, which has no nominal time.
     inherited: Annotated[Period | None, Since(6)] = None
     rerun: Annotated[int, Since(6)] = 0  # id of the backfill with downstream jobs that made it
+    params: Annotated[bytes, Since(6)] = b""  # a trigger's final values, as a JSON object
+
+    @property
+    def input_bytes(self) -> int:
+        """What the run adds to the total of payloads."""
+        return len(self.payload or b"") + len(self.params)
 
     @property
     def period(self) -> Period | None:

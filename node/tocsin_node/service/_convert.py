@@ -7,8 +7,10 @@ from datetime import timedelta
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin._display import excerpt
+from tocsin.params import text_of
 from tocsin.v1 import calendar_pb2, job_pb2, run_pb2, worker_pb2
 from tocsin_node.admission.enums import to_proto
+from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -163,6 +165,16 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
     )
     for one in spec.schedules:
         _schedule(proto.schedules.add(), one)
+    for param in spec.params:
+        proto.params.add(
+            name=param.name,
+            type=f"PARAM_TYPE_{param.type}",
+            default=param.default,
+            choices=param.choices,
+            minimum=param.minimum,
+            maximum=param.maximum,
+            description=param.description,
+        )
     for after in spec.after:
         proto.after.add(job=after.job, condition=CONDITION[after.condition])
     for need in spec.needs:
@@ -252,6 +264,8 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
     put_period(proto, stored.origin.period)
     put_time(proto.due_time, stored.due_time_ms)
     put_time(proto.create_time, stored.create_time_ms)
+    if spec.params:
+        proto.params.update({name: text_of(value) for name, value in values_of(stored).items()})
     if stored.event is not None:
         event(proto.event, stored.event)
     if stored.state is RunState.RETRY_WAIT:

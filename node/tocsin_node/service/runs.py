@@ -110,7 +110,9 @@ class RunService:
         run = self._replica.state.runs.get(name)
         if run is None:
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
-        return run_pb2.GetRunResponse(run=self._shown(run))
+        response = run_pb2.GetRunResponse(run=self._shown(run))
+        response.run.payload = self._replica.state.payload_of(run)
+        return response
 
     async def ListRuns(  # noqa: N802
         self, request: run_pb2.ListRunsRequest, context: CallContext

@@ -84,7 +84,9 @@ class Pool:
         uniform: Callable[[float, float], float] = random.uniform,
         dial: Callable[[str], grpc.aio.Channel] | None = None,
         queued: bool = True,
+        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
+        self._wall_ms = wall_ms
         self.nodes = dict(nodes)
         self._queued = queued
         self._openings = asyncio.Semaphore(OPENINGS_MAX)
@@ -533,7 +535,7 @@ class Pool:
         """Notes that a change is sent now; False if it was sent before."""
         if request_id in self._sent:
             return False
-        self._sent[request_id] = time.time_ns() // 1_000_000
+        self._sent[request_id] = self._wall_ms()
         if len(self._sent) > SENT_MAX:
             self._sent.popitem(last=False)
         return True

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 import click
 
+from tocsin._display import escape
 from tocsin._specs.job_stranded import moved_line
 from tocsin._specs.payload import check_own
 from tocsin._specs.times import in_zone, shown_instant
@@ -18,11 +19,13 @@ from tocsin.cli._names import parent_of
 from tocsin.cli._options import (
     Settings,
     global_options,
+    labels_callback,
     pass_settings,
 )
 from tocsin.cli._runs import exit_code, print_run, wait_for
 from tocsin.cli._values import DURATION, INSTANT, usage_errors
 from tocsin.cli._workers import missing_worker
+from tocsin.cli.job import _run_input
 from tocsin.types import (
     Run,
 )
@@ -74,6 +77,29 @@ def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
 @click.command(short_help="Run a job now or later.")
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option(
+    "--param",
+    "params",
+    multiple=True,
+    callback=labels_callback,
+    metavar="NAME=VALUE",
+    help="Set a parameter that the job declares.  [repeatable]",
+)
+@click.option(
+    "--arg",
+    "args",
+    multiple=True,
+    callback=labels_callback,
+    metavar="NAME=VALUE",
+    help="Change one argument of the handler, and keep the others.  [repeatable]",
+)
+@click.option(
+    "--env",
+    multiple=True,
+    callback=labels_callback,
+    metavar="NAME=VALUE",
+    help="Set one variable of the command, and keep the others.  [repeatable]",
+)
+@click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
@@ -113,6 +139,9 @@ def trigger(
     /,
     *,
     name: str,
+    params: Mapping[str, str],
+    args: Mapping[str, str],
+    env: Mapping[str, str],
     payload: bytes | None,
     at: datetime | None,
     delay: timedelta | None,
@@ -126,7 +155,7 @@ def trigger(
     Examples:
       tocsin job trigger hello
       tocsin job trigger hello --delay 2h
-      tocsin job trigger billing/report --payload '{"region": "us"}' --wait --wait-timeout 5m
+      tocsin job trigger billing/report --param region=us --wait --wait-timeout 5m
     """
     if wait_timeout is not None and not wait:
         raise click.UsageError("--wait-timeout needs --wait")
@@ -136,11 +165,27 @@ def trigger(
         raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
     at = at and in_zone(at, None, option="--at")
     with settings.client() as client:
-        if payload is not None:
-            check_own(client.get_job(name), payload)
+        arguments = {}
+        if payload is not None or args:
+            job = client.get_job(name)
+            arguments = _run_input.arguments(job.payload if payload is None else payload, args)
+            if payload is not None:
+                check_own(job, payload)
+                if keys := _run_input.dropped(job, payload):
+                    _output.note(
+                        f"warning: --payload drops the job's {escape(', '.join(keys))}; "
+                        "to change single values, use --arg or --env"
+                    )
         with propagation.from_environment():
             run: Run = client.trigger(
-                name, payload=payload, request_id=request_id, at=at, delay=delay
+                name,
+                payload=payload,
+                request_id=request_id,
+                at=at,
+                delay=delay,
+                params=params,
+                args=arguments,
+                env=env,
             )
         if run.due_time is not None and (at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")

@@ -12,6 +12,7 @@ from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
+from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._json import as_json
@@ -68,6 +69,7 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
             "without --overlap allow: the job runs one run at a time"
         )
     with settings.client() as client:
+        definition = Upstreams(client, _warn).of_job(definition)
         old = stored_job(client, name) if options["update"] else None
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
@@ -97,6 +99,10 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         _output.note(f"warning: {warning}")
     if missing:
         _output.note(missing)
+
+
+def _warn(text: str) -> None:
+    _output.note(f"warning: {text}")
 
 
 def _at_once(job: Job) -> str:

@@ -20,9 +20,11 @@ from tocsin._specs.job_documents import (
     BadDocuments,
     Document,
     Documents,
+    cycles,
     read_what_is_good,
 )
 from tocsin._specs.job_stranded import is_edit
+from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_words import document_of, dumped
 from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin.cli import _complete, _output, _stranded
@@ -400,9 +402,18 @@ def read_files(
     return read
 
 
+def with_full_names(client: Client, read: Documents) -> Documents:
+    """Decides what the bare names in `after` mean, which can reveal a cycle."""
+    good = resolved(client, read.good, lambda text: _output.note(f"warning: {text}"))
+    return replace(read, good=good, faults=[*read.faults, *cycles(good)])
+
+
 def read_jobs(settings: Settings, files: Sequence[str], *, has_folder: bool = True) -> Documents:
     """Like `read_files`, but raises BadInput with all their errors."""
     read = read_files(files, has_folder=has_folder)
+    if any(has_bare_names(each.job) for each in read.good):
+        with settings.client() as client:
+            read = with_full_names(client, read)
     if read.faults:
         # Validating many jobs would delay errors that are already known.
         more = _faults_told(settings, read) if 0 < len(read.good) <= CHUNK else []

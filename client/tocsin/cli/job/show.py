@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._display import escape
+from tocsin._specs.job_params import describe
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
@@ -157,6 +159,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             *[("needs", NEED.write(need)) for need in job.needs],
             *([("needs timeout", shown_duration(job.needs_timeout))] if job.needs else []),
             *[("after", shown_after(after)) for after in job.after],
+            *[("param", escape(describe(param))) for param in job.params],
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
             ("next", shown_next(job)),

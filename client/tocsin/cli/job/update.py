@@ -15,6 +15,7 @@ from tocsin._specs.job_builder import interval_warnings
 from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_patch import Patch
+from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._files import BadInput
@@ -69,7 +70,15 @@ def update(
     with settings.client() as client:
         old = client.get_job(name)
         require_payload(old)
-        _store(settings, client, old, patch.apply(old), dry_run=dry_run, move=move_runs)
+        upstreams = Upstreams(client, lambda text: _output.note(f"warning: {text}"))
+        _store(
+            settings,
+            client,
+            old,
+            upstreams.of_job(patch.apply(old)),
+            dry_run=dry_run,
+            move=move_runs,
+        )
     for warning in interval_warnings(options):
         _output.note(f"warning: {warning}")
 

@@ -376,6 +376,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
             payload=command.payload,
         )
         begins = state.beginnings[command.payload] = origin, first_stage(origin)
+    if command.params:
+        begins = replace(begins[0], params=command.params), begins[1]
     if command.trace is not None:
         begins = replace(begins[0], trace=command.trace), begins[1]
     if (due_ms := max(state.time_ms + command.delay_ms, command.at_time_ms)) > state.time_ms:
@@ -394,9 +396,12 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
         return checks.no_job(command.name)
     if state.schema >= 6 and f"{command.name}/manual-{command.request.id}" in state.runs:
         return None  # a repeat adds nothing
+    job = state.jobs[command.name]
+    if (command.version or job.template.params) and command.version != job.version:
+        return checks.stale(job)
     refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
-    if refused is None and command.payload:
-        return capacity.refusal(state, shares.PAYLOADS, command.name, len(command.payload))
+    if refused is None and (size := len(command.payload or b"") + len(command.params)):
+        return capacity.refusal(state, shares.PAYLOADS, command.name, size)
     return refused
 
 

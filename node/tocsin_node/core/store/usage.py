@@ -76,9 +76,9 @@ class Usage:
     def change_run(self, counter: LeaseCounter, before: Run | None, after: Run) -> None:
         """Accounts for a new or changed run, given the counter of its namespace."""
         stage = after.stage
-        payload, checkpoint = len(after.origin.payload or b""), len(stage.checkpoint)
+        payload, checkpoint = after.origin.input_bytes, len(stage.checkpoint)
         if before is not None:
-            payload -= len(before.origin.payload or b"")
+            payload -= before.origin.input_bytes
             checkpoint -= len(before.stage.checkpoint)
         if payload:
             self.payloads.add(counter.scope[1], payload)
@@ -95,8 +95,8 @@ class Usage:
         stage = run.stage
         if stage.attempts:
             self._remove_output(counter, run)
-        if run.origin.payload:
-            self.payloads.add(counter.scope[1], -len(run.origin.payload))
+        if run.origin.payload or run.origin.params:
+            self.payloads.add(counter.scope[1], -run.origin.input_bytes)
         if stage.checkpoint:
             self.checkpoints.add(counter.scope[1], -len(stage.checkpoint))
 

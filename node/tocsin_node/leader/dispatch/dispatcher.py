@@ -27,7 +27,7 @@ from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
-from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo, event_bytes
+from tocsin_node.leader.dispatch.sessions import Assigned, Sessions, WorkerInfo, extra_bytes
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
@@ -279,8 +279,8 @@ class Dispatcher(LeaderLoop):
             else:
                 payload = state.payload_of(run)
                 size_bytes += len(payload) + len(stage.checkpoint)
-                if run.origin.event is not None:
-                    size_bytes += event_bytes(run)
+                if run.origin.event is not None or spec.params:
+                    size_bytes += extra_bytes(run)
                 held.append((run, spec, payload))
         if held:
             session.send(held, size_bytes)

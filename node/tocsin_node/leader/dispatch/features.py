@@ -16,4 +16,4 @@ Features = tuple[str, ...]
 
 def required_by(run: Run) -> Features:
     """Called for every waiting run, so keep it cheap."""
-    return ()
+    return ("params",) if run.template.params else ()

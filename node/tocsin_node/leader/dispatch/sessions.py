@@ -23,6 +23,7 @@ from tocsin_node.leader.leases import Leases
 ASKED_MAX = 1_000  # worker processes that were asked to drain and did not answer
 FRAME_BYTES_MAX = 1024 * 1024  # payloads in one frame of assignments
 SUMMARY_EVENT_BYTES = 2_048
+DEFAULTS_BYTES = 16 * 1024  # the most that the defaults of a job's parameters can take
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # payloads on their way to one worker; it gets no more above
 # Offers are kept after their last worker leaves, so that a reconnect does not regroup ready runs.
 UNUSED_OFFERS_MAX = 64
@@ -332,9 +333,11 @@ class Sessions:
         return sorted(each for each in self._holders.processes() if each[1] not in self._sessions)
 
 
-def event_bytes(run: Run) -> int:
-    """An upper estimate of what the events of a summary add to an assignment."""
-    return 0 if run.event is None else len(run.event.events) * SUMMARY_EVENT_BYTES
+def extra_bytes(run: Run) -> int:
+    """An upper estimate of what parameters, or the events of a summary, add to an assignment."""
+    if run.event is not None:
+        return len(run.event.events) * SUMMARY_EVENT_BYTES
+    return len(run.origin.params) + DEFAULTS_BYTES if run.template.params else 0
 
 
 def _frames(runs: list[Assigned]) -> Iterator[list[Assigned]]:
@@ -342,7 +345,7 @@ def _frames(runs: list[Assigned]) -> Iterator[list[Assigned]]:
     frame_bytes = 0
     for assigned in runs:
         run, _, payload = assigned
-        size_bytes = len(payload) + len(run.stage.checkpoint) + event_bytes(run)
+        size_bytes = len(payload) + len(run.stage.checkpoint) + extra_bytes(run)
         if frame and frame_bytes + size_bytes > FRAME_BYTES_MAX:
             yield frame
             frame, frame_bytes = [], 0

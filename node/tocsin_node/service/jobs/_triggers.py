@@ -12,15 +12,17 @@ import logging
 from collections.abc import AsyncIterable, Iterable, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.admission import RequestError, Violations, params, refuse_field
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
 from tocsin_node.core.compat import for_schema
-from tocsin_node.core.model import DAY_MS, Run, idempotency_key, namespace_of, utc_text
-from tocsin_node.core.result import Rejected, Result
+from tocsin_node.core.model import DAY_MS, Job, Run, idempotency_key, namespace_of, utc_text
+from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
@@ -35,6 +37,8 @@ TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
 UNANSWERED_MAX = 8  # messages of one stream; while there are so many, no further one is read
 STREAMS_MAX = 1_000
+VARIABLES_MAX = 256  # in the `env` of one trigger
+TRIES_MAX = 3  # of a trigger whose job is edited between the check of its input and its entry
 AHEAD_MS_MAX = 366 * DAY_MS
 
 log = logging.getLogger(__name__)
@@ -204,6 +208,7 @@ class Triggers(ServiceBase):
         request_ids: Sequence[str],
         fields: Sequence[str],
         context: CallContext,
+        tries: int = TRIES_MAX,
     ) -> list[Run | RequestError]:
         """Makes a run for each trigger, or says why there is none.
 
@@ -215,6 +220,8 @@ class Triggers(ServiceBase):
         """
         made: list[Run | RequestError | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
+        if any(each.params or each.args or each.env for each in triggers):
+            await self._fresh(False, context)  # they are checked against the job
         time_slice = TimeSlice(self._replica.clock)
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
@@ -229,7 +236,7 @@ class Triggers(ServiceBase):
             await self._fresh(False, context)
             for at in doubtful:
                 rejected = machine.refusal(self._replica.state, open_[at])
-                if rejected is not None:
+                if rejected is not None and rejected.reason is not Reason.STALE_PLAN:
                     made[at] = status.of_rejected(rejected)
                     del open_[at]
         results = await self._proposer.execute_many(
@@ -237,6 +244,10 @@ class Triggers(ServiceBase):
         )
         for (at, command), result in zip(open_.items(), results, strict=True):
             made[at] = self._made(command, result)
+        for at, result in zip(open_, results, strict=True) if tries > 1 else ():
+            if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN:
+                again = [triggers[at]], [request_ids[at]], [fields[at]]
+                (made[at],) = await self._trigger(*again, context, tries - 1)
         return [each for each in made if each is not None]
 
     def _command_of(
@@ -256,22 +267,53 @@ class Triggers(ServiceBase):
         method, when = "TriggerJob", tuple[int, ...]()
         if isinstance(trigger, job_pb2.TriggerJobLaterRequest):
             method, when = "TriggerJobLater", self._when(trigger, faults)
-        key = self._key(
-            context, method, request_id, faults, name, payload, *when, namespace=namespace
-        )
+        body: tuple[object, ...] = name, payload, *when
+        if has_input := bool(trigger.params or trigger.args or trigger.env):
+            body += sorted(trigger.params.items()), trigger.args, sorted(trigger.env.items())
+        key = self._key(context, method, request_id, faults, *body, namespace=namespace)
         faults.refuse_if_any()
         context.caller.require(Role.OPERATOR, namespace)
-        if payload is not None:
+        if payload is not None or trigger.args or trigger.env:
             context.caller.require(Role.EDITOR, namespace, "to override a payload")
         trace = None
         if trigger.traceparent:
             # Not part of the key: a retry may come from another span.
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
-        if when:
+        if when or has_input:
             self._require_schema(6)
-            return commands.TriggerJob(key, name, payload, trace, *when)
-        command = commands.TriggerJob(key, name, payload, trace=trace)
+        delay_ms, at_time_ms = when or (0, 0)
+        command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
+        job = self._replica.state.job(name)
+        if job is not None and (has_input or job.template.params):
+            return self._with_input(command, job, trigger, field)
+        if has_input:
+            return replace(command, version=-1)  # the job may be created before this entry
         return command if trace is None else for_schema(command, self._replica.state.schema)
+
+    def _with_input(
+        self, command: commands.TriggerJob, job: Job, trigger: Trigger, field: str
+    ) -> commands.TriggerJob:
+        """Checks a trigger's parameters, and merges its arguments or variables into the payload."""
+        if self._repeated(command.request) is not None:
+            return command  # the job may have changed since
+        faults, spec, payload = Violations(), job.template, command.payload
+        values = params.given(spec, trigger.params, f"{field}params", faults)
+        if payload is not None:
+            params.refuse_hidden(spec, payload, f"{field}payload_override", faults)
+        if trigger.args or trigger.env:
+            most = self._replica.config.limits.payload_bytes
+            where = field + ("args" if trigger.args else "env")
+            if len(trigger.args) > most or len(trigger.env) > VARIABLES_MAX:
+                allowed = f"at most {most} bytes and {VARIABLES_MAX} variables"
+                raise refuse_field(where, "too much", allowed)
+            params.refuse_hidden(spec, trigger.args.encode(), where, faults)
+            base = job.payload if payload is None else payload
+            payload = params.merged(
+                spec, base, trigger.args, trigger.env, field=field, faults=faults
+            )
+            admission.payload(payload, where, faults, bytes_max=most)
+        faults.refuse_if_any()
+        return replace(command, payload=payload, params=values, version=job.version)
 
     def _when(self, request: job_pb2.TriggerJobLaterRequest, faults: Violations) -> tuple[int, int]:
         """The command's `delay_ms` and `at_time_ms`, which are the same in a repeated request."""

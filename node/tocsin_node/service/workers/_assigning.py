@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Any
 
+from tocsin.params import encoded
 from tocsin.v1 import worker_pb2
+from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import JobSpec, Origin, RunProgress
 from tocsin_node.leader.dispatch.sessions import Assigned
 from tocsin_node.replica import Replica
@@ -45,6 +47,9 @@ def put_assignments(
         first = members[0]
         size_bytes += sum(map(len, payloads)) + len(first.stage.checkpoint)
         common = _common(specs[0], first.origin, first.stage)
+        if specs[0].params:
+            common.params = params = encoded(values_of(first)).decode()
+            size_bytes += len(params)
         if first.origin.event is not None and replica is not None:
             common.event.dashboard_url = _dashboard_url(replica)
         if not in_groups:
@@ -102,6 +107,9 @@ def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assi
     origin = stage = content_type = None
     for assigned in runs:
         run, spec, _ = assigned
+        if spec.params:
+            groups[run.name].append(assigned)  # its values are its own
+            continue
         if not in_columns:
             own = _column_values(spec), run.origin.due_time_ms
             group = groups[own, spec.content_type, _said_of(run.origin, run.stage)]

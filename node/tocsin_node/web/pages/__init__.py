@@ -16,6 +16,7 @@ from tocsin_node.web.pages import (
     runs,
     subscriptions,
     tokens,
+    trigger,
     usage,
 )
 from tocsin_node.web.pages.frame import login, page
@@ -30,6 +31,7 @@ ROUTES = [
     Route(_JOB, page(jobs.job)),
     Route(_JOB + "/edit", page(editor.edit)),
     Route(_JOB + "/backfill", page(jobs.backfill)),
+    Route(_JOB + "/trigger", page(trigger.form)),
     Route("/editor/preview", editor.preview, methods=["POST"]),
     Route("/editor/review", editor.review, methods=["POST"]),
     Route("/runs", page(runs.search)),

@@ -20,7 +20,7 @@ from tocsin_node.config import Config
 from tocsin_node.service import _convert
 
 _WORK = ("command", "args", "http", "payload")
-_SHOWN_ELSEWHERE = ("schedules", "after", "description", "labels", "exclude")
+_SHOWN_ELSEWHERE = ("schedules", "after", "description", "labels", "exclude", "params")
 _ALWAYS_SHOWN = ("handler", "queue")
 _HTTP_SETTINGS = {
     "expected_status": "expected_status",

@@ -10,9 +10,12 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 from starlette.responses import Response
 
+from tocsin._convert.params import from_param
+from tocsin._specs.job_params import describe
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
+from tocsin_node.web.pages import trigger
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
@@ -67,6 +70,8 @@ async def job(view: View) -> Response:
         timeline=timeline,
         runs=runs.runs,
         backfill=filling.backfill,
+        has_input=bool(found.job.params or trigger.stored_of(view, found.job)),
+        params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,
         explanations=explanations,
     )

@@ -7,6 +7,7 @@ import re
 
 from starlette.responses import Response
 
+from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.web.pages.view import View
@@ -57,4 +58,6 @@ async def run(view: View) -> Response:
     # Attempt numbers can repeat, but fencing tokens cannot.
     by_token = {attempt.fencing_token: attempt for attempt in found.attempts}
     selected = by_token.get(view.number("attempt")) or by_token.get(max(by_token, default=0))
-    return view.render("run", run=found, job=job, selected=selected)
+    # A delivery's payload is its destination, which may hold a secret.
+    work = {} if found.HasField("event") else input_words(found.handler, found.payload)
+    return view.render("run", run=found, job=job, selected=selected, work=work)

@@ -5,9 +5,9 @@ import { refresh } from "./live.js";
 // A failed call keeps its request id, so clicking again cannot apply it twice.
 const requestIds = new Map();
 
-async function call(rpc, body) {
+export async function call(rpc, body) {
   // An older leader would ignore these fields.
-  if (body.hold || body.skip || body.resumeTime) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
+  if (body.hold || body.skip || body.resumeTime || body.params) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();

@@ -5,9 +5,11 @@ import { refresh } from "./live.js";
 import { startLog } from "./log.js";
 import { startLogin } from "./login.js";
 import { startTokens } from "./tokens.js";
+import { startTrigger } from "./trigger.js";
 
 if ($("#login")) startLogin($("#login"));
 if ($("#editor")) startEditor($("#editor"));
+if ($("#trigger")) startTrigger($("#trigger"));
 if ($("#log")) startLog();
 if ($("#token-dialog")) startTokens($("#token-dialog"));
 

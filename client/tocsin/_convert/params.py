@@ -1,0 +1,56 @@
+"""Converts the parameters of jobs, and the input of triggers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from tocsin import _values
+from tocsin._convert.common import from_enum, to_enum
+from tocsin.params import Param, ParamType, text_of, whole
+from tocsin.v1 import job_pb2
+
+
+def to_param(param: Param) -> job_pb2.Param:
+    return job_pb2.Param(
+        name=param.name,
+        type=to_enum(job_pb2.ParamType, ParamType(param.type)),
+        default=None if param.default is None else text_of(param.default),
+        choices=map(text_of, param.choices),
+        minimum=param.minimum,
+        maximum=param.maximum,
+        description=param.description,
+    )
+
+
+def from_param(message: job_pb2.Param) -> Param:
+    """Raises ValueError if the default or a choice does not have the type."""
+    return Param(
+        message.name,
+        from_enum(job_pb2.ParamType, message.type, ParamType) if message.type else ParamType.STRING,
+        default=message.default if message.HasField("default") else None,
+        choices=tuple(message.choices),
+        minimum=whole(message.minimum) if message.HasField("minimum") else None,
+        maximum=whole(message.maximum) if message.HasField("maximum") else None,
+        description=message.description,
+    )
+
+
+def put_input(
+    trigger: job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger,
+    params: Mapping[str, Any] | None,
+    args: Mapping[str, Any] | None,
+    env: Mapping[str, str] | None,
+) -> None:
+    """Raises TypeError or ValueError for a value that cannot be sent."""
+    for name, value in (params or {}).items():
+        try:
+            trigger.params[name] = text_of(value)
+        except TypeError as error:
+            raise TypeError(f"parameter {name}: {error}") from None
+        except ValueError:
+            raise ValueError(f"parameter {name}: the value is not Unicode text") from None
+    if args:
+        trigger.args = _values.encode(dict(args)).decode()
+    if env:
+        trigger.env.update(env)

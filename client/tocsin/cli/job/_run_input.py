@@ -1,0 +1,53 @@
+"""Reads the options that change the input of one triggered run."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from tocsin._specs.errors import SpecError
+from tocsin._specs.payload import check_json, json_object
+from tocsin.types import Job
+
+_KINDS = {bool: "true or false", int: "a number", float: "a number"}
+_KINDS |= {list: "a JSON list", dict: "a JSON object"}
+
+
+def arguments(payload: bytes, texts: Mapping[str, str]) -> dict[str, Any]:
+    """The values of --arg. Each keeps the type that it has in the payload, so `no` is not true.
+
+    Raises:
+        SpecError: A value has another type.
+    """
+    stored, values = json_object(payload) or {}, dict[str, Any]()
+    for name, text in texts.items():
+        old = stored.get(name)
+        value = values[name] = text if isinstance(old, str) else _json_or_text(text)
+        kind = _KINDS.get(type(old))
+        if kind and value is not None and _KINDS.get(type(value)) != kind:
+            raise SpecError(f"--arg {name}: got {text!r}, expected {kind}, as in the job")
+    return values
+
+
+def _json_or_text(text: str) -> Any:
+    try:
+        value = json.loads(text) if check_json(f'{{"value": {text}}}'.encode()) else None
+        json.dumps(value, allow_nan=False)
+    except ValueError:
+        return text
+    return value
+
+
+def dropped(job: Job, payload: bytes) -> list[str]:
+    """The keys of a job's payload that a replacement lacks."""
+    return list(_missing(json_object(job.payload) or {}, json_object(payload) or {}, ""))
+
+
+def _missing(old: Mapping[str, Any], new: Mapping[str, Any], parent: str) -> Iterator[str]:
+    for key, value in old.items():
+        if key not in new:
+            if value not in (None, {}) and (key, value) != ("shell", "/bin/sh"):
+                yield parent + key
+        elif isinstance(value, dict) and isinstance(new[key], dict) and not parent:
+            yield from _missing(value, new[key], f"{key}.")

@@ -1,0 +1,151 @@
+"""Validates the parameters that a job declares, and the input that a trigger gives."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+
+from tocsin import params as rules
+from tocsin._convert.params import from_param
+from tocsin.v1 import job_pb2
+from tocsin.workers import shell_payload
+from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+from tocsin_node.admission.errors import Violations
+from tocsin_node.core.model import JobSpec, Param, Run
+
+DECLARED_BYTES_MAX = 32 * 1024
+
+
+def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, ...]:
+    if not job.params:
+        return ()
+    field = f"{field}.params"
+    if len(job.params) > rules.PARAMS_MAX:
+        faults.expected(field, f"{len(job.params)} parameters", f"at most {rules.PARAMS_MAX}")
+        return ()
+    if (size := sum(each.ByteSize() for each in job.params)) > DECLARED_BYTES_MAX:
+        faults.expected(field, f"{size} bytes", f"at most {DECLARED_BYTES_MAX}")
+        return ()
+    if job.HasField("notify"):
+        faults.add(field, "got a value, allowed: none when notify is set")
+    found: dict[str, Param] = {}
+    for number, message in enumerate(job.params):
+        where = f"{field}[{number}]"
+        try:
+            rules.check(param := from_param(message))
+        except ValueError as error:
+            faults.add(where, str(error))
+            continue
+        if param.name in found:
+            faults.add(where, f"got {param.name} twice, allowed: each once")
+        if param.default is None and (job.schedules or job.after):
+            faults.add(where, f"{param.name} needs a default, because the job starts by itself")
+        found[param.name] = Param(
+            param.name,
+            str(param.type),
+            None if param.default is None else rules.text_of(param.default),
+            tuple(map(rules.text_of, param.choices)),
+            message.minimum if message.HasField("minimum") else None,
+            message.maximum if message.HasField("maximum") else None,
+            param.description,
+        )
+    params = tuple(found.values())
+    _encoded(_defaults(params), field, faults)
+    return params
+
+
+def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violations) -> bytes:
+    """The final values of a triggered run, with defaults filled in."""
+    names = [param.name for param in spec.params]
+    for name in sorted(texts.keys() - names)[: rules.PARAMS_MAX]:
+        faults.expected(field, name, ", ".join(names) or "none; the job declares no parameters")
+    values = _defaults(spec.params)
+    for param in spec.params:
+        if param.name in texts:
+            try:
+                values[param.name] = rules.allowed(_public(param), texts[param.name])
+            except ValueError as error:
+                faults.add(f"{field}.{param.name}", str(error))
+        elif param.default is None:
+            faults.add(f"{field}.{param.name}", "this parameter is required")
+    return _encoded(values, field, faults) if values else b""
+
+
+def values_of(run: Run) -> dict[str, rules.Value]:
+    """The values of the parameters that a run's definition declares, in their order.
+
+    A retry with the current definition can declare others than the trigger stored.
+    """
+    params = run.template.params
+    values = _defaults(params) | json.loads(run.origin.params or b"{}")
+    return {param.name: values[param.name] for param in params if param.name in values}
+
+
+def merged(
+    spec: JobSpec,
+    payload: bytes,
+    args: str,
+    env: Mapping[str, str],
+    *,
+    field: str,
+    faults: Violations,
+) -> bytes:
+    """A payload with some of its arguments, or of its command's variables, replaced."""
+    if args:
+        changes, stored = _object(args.encode()), _object(payload or b"{}")
+        if changes is None:
+            faults.add(f"{field}args", "expected a JSON object")
+        elif spec.handler in rules.BUILT_IN_HANDLERS or stored is None:
+            faults.add(f"{field}args", "the job's payload is not a JSON object of arguments")
+        else:
+            payload = msgspec.json.encode(stored | changes)
+    if env and spec.handler != shell_payload.HANDLER:
+        faults.add(f"{field}env", "the job does not run a command")
+    elif env:
+        try:
+            command = ShellPayload.from_json_bytes(payload)
+            payload = replace(command, env={**command.env, **env}).to_json_bytes()
+        except ShellPayloadError as error:
+            faults.add(f"{field}env", str(error))
+    return payload
+
+
+def refuse_hidden(spec: JobSpec, payload: bytes, field: str, faults: Violations) -> None:
+    """Refuses a run's own argument if a parameter of the same name would replace it."""
+    if spec.params and spec.handler not in rules.BUILT_IN_HANDLERS:
+        arguments = _object(payload) or {}
+        for name in (param.name for param in spec.params if param.name in arguments):
+            faults.add(field, f"set {name} as a parameter, not as an argument")
+
+
+def _object(data: bytes) -> dict[str, msgspec.Raw] | None:
+    """The members of a JSON object, each with its text unchanged."""
+    try:
+        return msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None
+
+
+def _defaults(params: tuple[Param, ...]) -> dict[str, Any]:
+    return {
+        param.name: rules.typed(rules.ParamType(param.type), param.default)
+        for param in params
+        if param.default is not None
+    }
+
+
+def _public(param: Param) -> rules.Param:
+    return rules.Param(
+        param.name, param.type, choices=param.choices, minimum=param.minimum, maximum=param.maximum
+    )
+
+
+def _encoded(values: dict[str, Any], field: str, faults: Violations) -> bytes:
+    data = rules.encoded(values)
+    if len(data) > rules.VALUES_BYTES_MAX:
+        faults.expected(field, f"{len(data)} bytes of values", f"at most {rules.VALUES_BYTES_MAX}")
+    return data

@@ -1,0 +1,46 @@
+// The form that triggers a job with parameters, arguments or variables.
+import { call } from "./actions.js";
+import { $, $$ } from "./common.js";
+
+// A text area changes line endings, so a value that was not edited is taken as the server sent it.
+const isEdited = (field) => field.value !== field.defaultValue.replaceAll(/\r\n?/g, "\n");
+
+function bodyOf(form) {
+  const params = {};
+  const env = {};
+  const args = [];
+  for (const field of $$("[data-kind]", form)) {
+    const { name, value, dataset } = field;
+    if (field.matches("select")) params[name] = JSON.parse(value);
+    else if (field.matches("textarea") && !isEdited(field)) continue;
+    else if (dataset.kind === "params") params[name] = value;
+    else if (dataset.kind === "env") env[name] = value;
+    else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? checked(name, value) : JSON.stringify(value)}`);
+  }
+  return { name: form.dataset.job, params, env, args: args.length ? `{${args.join(", ")}}` : "" };
+}
+
+// Returns the text itself, because parsing would round large integers.
+function checked(name, text) {
+  try {
+    JSON.parse(text);
+  } catch {
+    throw new Error(`${name}: enter a JSON value, such as true, 3 or "text".`);
+  }
+  return text;
+}
+
+export function startTrigger(form) {
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    const button = $(".primary", form);
+    button.disabled = true;
+    try {
+      const { run } = await call("JobService/TriggerJob", bodyOf(form));
+      location.assign(`/runs/${run.name}`);
+    } catch (error) {
+      Object.assign($("#trigger-problem"), { textContent: error.message, hidden: false });
+    }
+    button.disabled = false;
+  };
+}

@@ -1,0 +1,46 @@
+"""The form that triggers a job with parameters, arguments or variables."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from starlette.responses import Response
+
+from tocsin._specs.payload import json_object
+from tocsin.params import BUILT_IN_HANDLERS
+from tocsin.v1 import job_pb2
+from tocsin.workers import shell_payload
+from tocsin_node.web.pages.view import View
+
+STORED_MAX = 100  # arguments or variables in the form
+
+
+class Stored(NamedTuple):
+    """An argument or variable of the job, which an editor may replace."""
+
+    name: str
+    text: str
+    kind: str  # "env", "args" for text, or "json" for any other argument
+
+
+async def form(view: View) -> Response:
+    view.require("operator", view.name)
+    job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
+    return view.render("trigger", job=job, stored=stored_of(view, job))
+
+
+def stored_of(view: View, job: job_pb2.Job) -> list[Stored]:
+    payload = json_object(job.payload) if view.has("editor", job.name) else None
+    if not payload:
+        return []
+    if job.handler == shell_payload.HANDLER and isinstance(env := payload.get("env"), dict):
+        return [Stored(name, str(text), "env") for name, text in env.items()][:STORED_MAX]
+    if job.handler in BUILT_IN_HANDLERS:
+        return []
+    return [
+        Stored(name, value, "args")
+        if isinstance(value, str)
+        else Stored(name, json.dumps(value, ensure_ascii=False), "json")
+        for name, value in payload.items()
+    ][:STORED_MAX]
