@@ -109,6 +109,7 @@ class Server:
             group.engine.members.addresses("api"),
             self._forwarder.forward,
             cluster_id=config.cluster_id,
+            schema=lambda: group.replica.state.schema,
         )
         admins = self.root_admins
         self.guard = Guard(

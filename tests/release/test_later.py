@@ -8,6 +8,7 @@ from tests.release.test_mixed_cluster import make_leader
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_2
 from tocsin import AsyncClient, FailedPrecondition, Job, Param, Trigger
+from tocsin.v1 import job_pb2
 
 
 @pytest.mark.parametrize("release", [V0_2], ids=["0.2.0"])
@@ -24,7 +25,18 @@ async def test_a_trigger_for_later_waits_for_the_upgrade(mixed, release):
                         await direct.trigger("a", delay="1h")
                 assert caught.value.reason == "SCHEMA_TOO_OLD"
             await check_that_new_pauses_are_rejected(client)
+            await check_that_a_new_node_forwards_no_input(client)
         assert [run async for run in client.list_runs()] == []
+
+
+async def check_that_a_new_node_forwards_no_input(client):
+    """For callers that do not ask for the schema first."""
+    (new,) = [each for each in (await client.cluster_status()).members if each.id == "n3"]
+    request = job_pb2.TriggerJobRequest(name="a", request_id="raw", args='{"dry_run": true}')
+    async with AsyncClient([new.api_address], timeout=PATIENCE_S) as direct:
+        with pytest.raises(FailedPrecondition) as caught:
+            await direct._pool.call(lambda s: s.jobs.TriggerJob, request, within=PATIENCE_S)
+    assert caught.value.reason == "SCHEMA_TOO_OLD"
 
 
 async def check_that_new_pauses_are_rejected(client):

@@ -21,8 +21,9 @@ from typing import Any, Protocol
 from google.protobuf.message import Message
 
 from tocsin_node.admission import RequestError, shown
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.raft.errors import NotLeader
-from tocsin_node.service import status
+from tocsin_node.service import newer_fields, status
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Effect, Method
 
@@ -67,6 +68,7 @@ class Router:
     Args:
         addresses: API addresses by node id.
         cluster_id: this node's cluster; calls meant for another cluster are rejected.
+        schema: the cluster's schema, as this node knows it.
     """
 
     def __init__(
@@ -76,7 +78,9 @@ class Router:
         forward: Forward,
         *,
         cluster_id: str = "",
+        schema: Callable[[], int] = lambda: SCHEMA,
     ) -> None:
+        self._schema = schema
         self._leadership = leadership
         self._addresses = addresses
         self._forward = forward
@@ -123,6 +127,7 @@ class Router:
             )
         if context.forwarded:
             raise NotLeader(leader_id, self._leadership.term)
+        newer_fields.refuse(request, self._schema())
         try:
             return await self._forward(self._addresses[leader_id], method, request, context)
         except LeaderUnreachable as error:
