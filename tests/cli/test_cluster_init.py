@@ -137,3 +137,21 @@ def test_local_nodes_start_from_their_folders_without_a_copy():
     output = tocsin("cluster init prod n1=localhost:7101 n2=127.0.0.1:7201 n3=127.0.0.1:7301")
     assert "scp" not in output
     assert "tocsin node -c prod/n2/cluster.yaml --node n2" in output
+
+
+def test_issuing_a_node_is_safe_to_repeat():
+    tocsin(INIT)
+    first = tocsin("certs issue n4 d.example --folder prod")
+    before = files()
+    again = tocsin("certs issue n4 d.example --folder prod")
+    assert again.splitlines()[1:] == first.splitlines()[1:]
+    assert "already exists" in tocsin("certs issue n4 e.example --folder prod", 2)
+    assert "already exists" in tocsin("certs issue n1 a.example --folder prod", 2)
+    assert files() == before
+
+
+def test_a_node_on_this_machine_needs_no_copy():
+    tocsin("cluster init prod n1=localhost:9000")
+    output = tocsin("certs issue n2 localhost:9010 --folder prod")
+    assert "scp" not in output
+    assert "tocsin node -c prod/n2/cluster.yaml --node n2 --join" in output

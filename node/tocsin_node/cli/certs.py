@@ -7,6 +7,7 @@ from shlex import quote
 
 import click
 
+from tocsin._transport.addresses import is_loopback
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin.cli._numbers import Whole
@@ -75,13 +76,19 @@ def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days:
     """
     try:
         node = provision.new_node(node_id, host)
+        home = folder / node.id
+        repeated = home.exists()
         updated = provision.issue(folder, node, days=days, source=settings.config)
     except provision.ERRORS as error:
         raise BadInput(str(error)) from error
     name = node.raft_address.rpartition(":")[0]
-    click.echo(f"Wrote {', '.join(map(str, [folder / node.id, *updated]))}. Next:")
-    click.echo(f"  scp -r {quote(str(folder / node.id))} {quote(f'{name}:tocsin')}")
-    click.echo(f"  tocsin node -c tocsin/cluster.yaml --node {node.id} --join  # on {name}")
+    done = "Kept the existing" if repeated else "Wrote"
+    click.echo(f"{done} {', '.join(map(str, [home, *updated]))}. Next:")
+    if not is_loopback(node.raft_address):
+        click.echo(f"  scp -r {quote(str(home))} {quote(f'{name}:tocsin')}")
+        home = Path("tocsin")
+    file = quote(str(home / provision.CLUSTER_FILE))
+    click.echo(f"  tocsin node -c {file} --node {node.id} --join  # on {name}")
     click.echo(f"  tocsin cluster member add {node.id} {quote(host)} --wait")
 
 

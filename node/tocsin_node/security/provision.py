@@ -105,7 +105,7 @@ def new_node(node_id: str, host: str) -> NodeConfig:
 
 
 def issue(folder: Path, node: NodeConfig, *, days: int, source: Path | None = None) -> list[Path]:
-    """Writes the folder of a node that will join the cluster.
+    """Writes the folder of a node that will join the cluster, unless it has already been written.
 
     Args:
         source: the cluster file to copy; by default the most recently changed one in `folder`.
@@ -122,6 +122,10 @@ def issue(folder: Path, node: NodeConfig, *, days: int, source: Path | None = No
         raise ProvisionError(f"{folder} has no node folder; name the cluster file with -c")
     source = source or files[-1]
     existing = load(source, env={})
+    if (home / CLUSTER_FILE).exists():
+        issued = load(home / CLUSTER_FILE, env={})
+        if node.as_file() | {"added": True} in [each.as_file() for each in issued.nodes]:
+            return []
     if home.exists() or node.id in existing.node_ids:
         raise ProvisionError(f"node {node.id} already exists, and ids are never reused")
     document = _document(source)
