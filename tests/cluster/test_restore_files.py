@@ -48,6 +48,24 @@ def test_the_printed_values_fit_only_the_same_backup(restore, tmp_path):
     assert json.loads(restore("renamed", "n3", *same).stdout)["incarnation"] == made["incarnation"]
 
 
+def test_a_file_of_another_kind_is_not_called_a_damaged_backup(restore, tmp_path):
+    (tmp_path / "access.yaml").write_text("namespaces: {}\n")
+    refused = restore("access.yaml", "n1")
+    assert refused.exit_code == 1
+    assert "is not a Tocsin backup" in refused.stderr
+
+
+def test_a_restore_names_the_members_that_it_sets(restore):
+    assert "the members will be n1, n2, n3" in restore("monday", "n1", "-o", "table").stderr
+
+
+def test_a_restore_without_the_pause_says_how_to_start_again(restore):
+    restore("monday", "n1")
+    refused = restore("monday", "n1", "--paused")
+    assert refused.exit_code == 1
+    assert "another restore of this backup, which never started" in refused.stderr
+
+
 @pytest.mark.parametrize("name", ["drill", "9ae09e32a4774f1796edd95179642dca"])
 def test_an_incarnation_from_an_operator_or_an_older_release_is_kept(restore, name):
     made = restore("monday", "n1", "--at", "99", "--incarnation", name)

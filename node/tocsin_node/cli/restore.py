@@ -108,6 +108,11 @@ def restore(
             "warning: separate restores do not form a cluster; on the other hosts, use this file"
             f" and add: --at {plan.at} --incarnation {plan.incarnation} --node ID"
         )
+    if at is None and settings.output in ("table", "wide"):
+        _output.note(
+            f"the members will be {', '.join(config.node_ids)}, as {settings.cluster_file} lists"
+            " them; a backup does not record added or removed nodes"
+        )
     again = ["tocsin", "restore", str(backup), "-c", str(settings.cluster_file)]
     again += ["--data-dir", data_dir] if data_dir else []
     again += ["--at", str(plan.at), "--incarnation", plan.incarnation, "--node"]
@@ -138,7 +143,14 @@ def _make(
         plan = restoring.plan(config, backup, node_ids=wanted, **decided)
         for node_id in wanted:
             folder = config.node_data_dir(node_id)
-            if node_id not in plan.existing and folder.exists() and any(folder.iterdir()):
+            if node_id in plan.existing:
+                continue
+            if node_id in plan.unstarted:
+                raise click.ClickException(
+                    f"{folder} is not empty: it holds another restore of this backup, which never"
+                    " started; to start again, delete that restore's folder on every host"
+                )
+            if folder.exists() and any(folder.iterdir()):
                 # Before the first is made: folders of two restores would not work together.
                 raise click.ClickException(
                     f"{folder} is not empty: stop the node, move its folder away and keep it"

@@ -39,6 +39,7 @@ class Plan:
         in_flight: runs that were held by a worker in the backup, at most `IN_FLIGHT_SHOWN`; they
             may have gone on since, or be done.
         existing: nodes whose folders an earlier run of this restore has made.
+        unstarted: nodes whose folders any restore of this backup has made, and that never started.
     """
 
     backup: Path
@@ -48,6 +49,7 @@ class Plan:
     in_flight: Sequence[str]
     schema: int
     existing: Collection[str]
+    unstarted: Collection[str]
 
 
 def plan(
@@ -79,6 +81,7 @@ def plan(
             f"a restore founds the cluster again: in {config.path}, list exactly the nodes that it"
             " should have, without `added`"
         )
+    store = SnapshotStore.of_file(file)
     found = backup.inspect(file, cluster_id=config.cluster_id)
     backup.check_incarnation(found, incarnation)
     earlier = {
@@ -103,7 +106,6 @@ def plan(
     incarnation = incarnation or backup.new_incarnation(found)
     if paused and not backup.starts_paused(incarnation):
         incarnation += backup.PAUSED_SUFFIX
-    store = SnapshotStore.of_file(file)
     schema = _check_state(backups.load_state(store, found), paused=paused)
     held = (run.name for run in held_runs(store.read(found)))
     return Plan(
@@ -114,6 +116,7 @@ def plan(
         in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)),
         schema=schema,
         existing={node_id for node_id, made in earlier.items() if made == (at, incarnation)},
+        unstarted=set(earlier),
     )
 
 

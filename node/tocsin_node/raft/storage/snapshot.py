@@ -24,7 +24,7 @@ from typing import Protocol, TypeVar
 import msgspec
 
 from tocsin_node.raft.configuration import Configuration
-from tocsin_node.raft.errors import SnapshotDamaged, SnapshotFailed, WrongDataDir
+from tocsin_node.raft.errors import RaftError, SnapshotDamaged, SnapshotFailed, WrongDataDir
 from tocsin_node.raft.storage.disk import DISK, READ_ONLY, Disk
 from tocsin_node.raft.storage.records import Base
 
@@ -115,9 +115,11 @@ class SnapshotStore:
 
     @classmethod
     def of_file(cls, path: Path) -> SnapshotStore:
-        """A store that reads a backup of any cluster. Raises SnapshotDamaged or OSError."""
+        """A store that reads a backup of any cluster. Raises RaftError or OSError."""
         store = cls(path.parent, cluster_id="", disk=READ_ONLY)
         with path.open("rb") as file:
+            if file.read(len(_MAGIC)) != _MAGIC:
+                raise RaftError(f"{path} is not a Tocsin backup, or is damaged at byte 0")
             store._cluster_id = store._decode_header(file.fileno(), path)[0].cluster_id
         return store
 
