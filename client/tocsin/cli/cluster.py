@@ -382,7 +382,7 @@ def _clock_words(status: ClusterStatus) -> str:
 def _note_restore_pause(settings: Settings) -> None:
     with contextlib.suppress(ApiError), settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true", stale_ok=True)
-        if count := sum(each.pause_note == RESTORE_PAUSE_NOTE for each in paused):
+        if count := sum(each.pause_note.startswith(RESTORE_PAUSE_NOTE) for each in paused):
             click.echo(f"{_counted(count, 'queue')} paused by the restore (tocsin cluster resume)")
 
 

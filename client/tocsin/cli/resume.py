@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
@@ -49,7 +49,8 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
     """Show the runs that wait after tocsin restore --paused, then resume their queues.
 
     The command prints its plan and asks; without a terminal it needs --yes. Queues that were paused
-    for another reason stay paused. Repeating the command is safe.
+    for another reason stay paused, until their end time if they had one. Repeating the command is
+    safe.
 
     \b
     Examples:
@@ -58,18 +59,17 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
     """
     with settings.client() as client:
         paused = client.list_queues(QueueKind.QUEUE, "paused=true")
-        queues = [each for each in paused if each.pause_note == RESTORE_PAUSE_NOTE]
+        queues = [each for each in paused if each.pause_note.startswith(RESTORE_PAUSE_NOTE)]
         waiting, complete = _waiting(client, queues) if queues else ([], True)
         steps = list(_steps(queues, waiting, complete=complete))
         warnings = list(_warnings(queues))
+        lines = steps
         if dry_run:
             for text in warnings:
                 _output.note(f"warning: {text}")
         else:
             _plan.review(steps, yes=yes, warnings=warnings, required=True)
-            for queue in queues:
-                client.resume_queue(queue.name)
-    lines = steps if dry_run else [f"resumed queue {each.name}" for each in queues]
+            lines = [_end_pause(client, queue) for queue in queues]
     text = "\n".join(map(_output.safe, lines)) or "no queue is paused by a restore"
     _output.show_object(
         settings,
@@ -83,6 +83,26 @@ def resume(settings: Settings, /, *, dry_run: bool, yes: bool) -> None:
     )
     if dry_run:
         _output.note("dry run: nothing was changed")
+
+
+def _earlier_pause(queue: Queue) -> tuple[datetime, str] | None:
+    """The end and note of the pause that the restore replaced, unless it is over."""
+    recorded = queue.pause_note.removeprefix(f"{RESTORE_PAUSE_NOTE}; was paused until ")
+    end, _, note = recorded.partition(": ")
+    try:
+        until = datetime.fromisoformat(end).astimezone(UTC)
+    except ValueError:
+        return None
+    return (until, note) if until > datetime.now(UTC) else None
+
+
+def _end_pause(client: Client, queue: Queue) -> str:
+    if earlier := _earlier_pause(queue):
+        until, note = earlier
+        client.pause_queue(queue.name, note, until=until)
+        return f"queue {queue.name} stays paused until {shown_instant(until)}"
+    client.resume_queue(queue.name)
+    return f"resumed queue {queue.name}"
 
 
 def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bool]:
@@ -109,7 +129,9 @@ def _waiting(client: Client, queues: Sequence[Queue]) -> tuple[list[Waiting], bo
 
 def _steps(queues: Sequence[Queue], waiting: Sequence[Waiting], *, complete: bool) -> Iterator[str]:
     for queue in queues:
-        yield f"resume queue {queue.name}: {queue.waiting_run_count} waiting"
+        earlier = _earlier_pause(queue)
+        when = f" at {shown_instant(earlier[0])}, when its earlier pause ends" if earlier else ""
+        yield f"resume queue {queue.name}{when}: {queue.waiting_run_count} waiting"
     yield from map(str, waiting[:JOBS_SHOWN])
     if len(waiting) > JOBS_SHOWN or not complete:
         yield "and more: tocsin run list --state pending --limit 0"

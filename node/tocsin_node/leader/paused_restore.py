@@ -6,10 +6,10 @@ import asyncio
 from itertools import islice
 
 from tocsin_node.core.command import PauseGate, RequestKey
-from tocsin_node.core.model import ScopeKind, ScopeLimits
+from tocsin_node.core.model import ScopeKind, ScopeLimits, utc_text
 from tocsin_node.replica import Replica
 
-# `tocsin cluster resume` recognizes these queues by this exact text, and leaves other pauses alone.
+# `tocsin cluster resume` recognizes these queues by how their note begins, and leaves others alone.
 PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 SCANNED_AT_ONCE = 2_000
 PAUSED_AT_ONCE = 200
@@ -26,14 +26,23 @@ async def pause_queues(replica: Replica) -> None:
         used.update(part)
         await asyncio.sleep(0)
     commands = (
-        PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, PAUSE_NOTE)
+        PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, note)
         for name in sorted(used)
-        if not _stays_paused(state.gates.get((ScopeKind.QUEUE, name)))
+        if (note := _note(state.gates.get((ScopeKind.QUEUE, name))))
     )
     while batch := list(islice(commands, PAUSED_AT_ONCE)):
         await replica.execute_many(batch, reserved=True)
 
 
-def _stays_paused(gate: ScopeLimits | None) -> bool:
-    """A pause with an end time is replaced, or its runs would start without a review."""
-    return gate is not None and gate.paused and not gate.until_ms
+def _note(gate: ScopeLimits | None) -> str:
+    """The note of the restore's pause, or "" if the queue is already paused with no end time.
+
+    A pause with an end time is replaced, or its runs would start without a review. The note
+    records it, and `tocsin cluster resume` reads it from there to put it back.
+    """
+    if gate is None or not gate.paused:
+        return PAUSE_NOTE
+    if not gate.until_ms:
+        return ""
+    earlier = f"{PAUSE_NOTE}; was paused until {utc_text(gate.until_ms)}"
+    return f"{earlier}: {gate.note}" if gate.note else earlier

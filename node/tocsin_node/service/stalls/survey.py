@@ -10,6 +10,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.rules import limits
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.paused_restore import PAUSE_NOTE
 from tocsin_node.service._convert import put_time
 from tocsin_node.service._pages import SortedNames
 from tocsin_node.service.access.caller import Caller
@@ -167,5 +168,7 @@ class Survey:
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
             cause = Stall(stall.kind, stall.subject, stall.message).to_proto(job or "JOB")
             cause.fix = stall.kind.fix.format(subject=stall.subject or "that job", job=job or "JOB")
+            if stall.kind is kinds.QUEUE_PAUSED and PAUSE_NOTE in stall.message:
+                cause.fix = "tocsin cluster resume"
             self._groups[key] = Group(stall=cause)
         return self._groups.get(key)
