@@ -98,6 +98,24 @@ def test_failed_onboarding_changes_nothing(sh):
     assert json.loads(sh("tocsin token list -o json")) == []
 
 
+def test_onboarding_is_safe_to_repeat(sh):
+    first = json.loads(sh("tocsin access onboard red -o json"))
+    again = json.loads(sh("tocsin access onboard red -o json"))
+    assert again == {"changes": [], "tokens": first["tokens"]}
+
+    editor, worker = sh.folder / "red-editor.cred", sh.folder / "red-worker.cred"
+    kept = editor.read_text()
+    worker.write_text(kept)
+    assert "no token of red-worker" in sh("tocsin access onboard red", 2)
+    worker.unlink()
+    assert "wrote red-worker.cred" in sh("tocsin access onboard red")
+    assert editor.read_text() == kept
+
+    sh("tocsin access offboard red --yes")
+    assert "token is revoked" in sh("tocsin access onboard red", 2)
+    assert "nothing is left of namespace red" in sh("tocsin access offboard red 2>&1")
+
+
 def test_a_restore_suspends_tokens_until_they_are_applied_again(sh):
     sh("tocsin access onboard red && tocsin cluster backup saved")
     sh("tocsin token revoke $(tocsin token list red-worker -o name)")
@@ -154,7 +172,8 @@ def test_sharing_a_queue_prints_a_plan_once(sh):
 def test_a_paused_restore_runs_nothing_until_it_is_reviewed(sh):
     sh("tocsin access onboard red && tocsin queue pause other --note mine")
     until = f"{datetime.now(UTC) + timedelta(hours=1):%Y-%m-%dT%H:%M:%SZ}"
-    sh(f"tocsin queue pause red --until {until}")  # It would end by itself, without a review.
+    # This pause would end by itself, without a review.
+    sh(f"tocsin queue pause red --until {until} --note 'ann: upgrade'")
     sh("tocsin access grant ops --queue other && tocsin job create ops/a --queue other --command x")
     sh("tocsin job create red/once --queue red --command \"echo ran >> '$PWD/ran'\"")
     run = sh("tocsin job trigger red/once -o name && tocsin cluster backup saved").split()[0]
@@ -171,10 +190,13 @@ def test_a_paused_restore_runs_nothing_until_it_is_reviewed(sh):
     assert "suspended" in sh("tocsin whoami --credentials red-editor.cred", 6)
     assert "run red/once: 1 waiting" in sh("tocsin cluster resume --dry-run")
     assert "--yes" in sh("tocsin cluster resume", 2)
+    assert "fix: tocsin cluster resume" in sh("tocsin doctor || true")
     assert not (sh.folder / "ran").exists()
 
     assert sh("tocsin cluster resume --yes -o name").split() == ["red"]
-    sh(f"tocsin run wait {run}")
+    queue = json.loads(sh("tocsin queue get red -o json"))
+    assert (queue.get("pauseNote"), queue.get("resumeTime")) == ("ann: upgrade", until)
+    sh(f"tocsin queue resume red && tocsin run wait {run}")
     assert (sh.folder / "ran").read_text() == "ran\n"
     assert sh("tocsin cluster resume -o name").split() == []
     assert sh("tocsin queue list --filter paused=true -o name").split() == ["other"]

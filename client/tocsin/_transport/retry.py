@@ -226,7 +226,10 @@ def _connection_hint(failures: Sequence[Failure]) -> str:
     """gRPC reports a TLS mismatch only in the text of a connection error."""
     text = " ".join(failure.message for failure in failures)
     if "CERTIFICATE_VERIFY_FAILED" in text:
-        return "check that the credential file has this cluster's CA and no certificate has expired"
+        return (
+            "check that the credential file has this cluster's CA and no certificate has expired"
+            " (after a CA rotation, run tocsin certs trust)"
+        )
     if "Hostname Verification Check failed" in text or "is not in peer certificate" in text:
         return "the node's certificate lacks the server name; add it to web.hosts and renew"
     if "WRONG_VERSION_NUMBER" in text:

@@ -117,6 +117,7 @@ def onboard(
 
     The queue is named TEAM unless you pass --queue. Teams that share a queue can run code on each
     other's workers, so the command asks on a terminal if another namespace has the queue.
+    Repeating the command is safe: it keeps the files that have a valid token.
 
     \b
     Examples:
@@ -135,7 +136,7 @@ def onboard(
     policy = AccessPolicy(principals, [NamespacePolicy(team, queues, **fields)])
     with settings.client() as client:
         _review(client, policy, yes=yes, merge=True)
-    issue(settings, policy, files)
+    issue(settings, policy, files, reuse=True)
     _output.note(
         f"Name the team's jobs {team}/NAME. Its jobs and workers need --queue {queues[0]}."
     )

@@ -64,6 +64,8 @@ def offboard(
         # Rejects "" and "*", which elsewhere mean every namespace.
         client.apply_access(AccessPolicy(namespaces=[NamespacePolicy(team)]), validate_only=True)
         plan = _make_plan(client, team, keep_jobs=keep_jobs)
+        if not plan.steps:
+            _output.note(f"nothing is left of namespace {team} to offboard, or it never existed")
         if dry_run or not plan.steps:
             for text in plan.warnings:
                 _output.note(f"warning: {text}")

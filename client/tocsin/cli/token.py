@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -22,7 +24,10 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._values import DURATION
 from tocsin.client._access import generate_token
-from tocsin.errors import ApiError, FailedPrecondition, NotFound
+from tocsin.errors import ApiError, ConfigError, FailedPrecondition, NotFound
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 
 def _status(token: Token) -> str:
@@ -296,11 +301,19 @@ def issue(
     files: Mapping[Path, IssuedToken],
     *,
     bare: bool = False,
+    reuse: bool = False,
 ) -> None:
-    """Merges a policy with new tokens. Files are written first, so no valid token is ever lost."""
-    policy = replace(policy, tokens=[each.token for each in files.values()])
+    """Merges a policy with new tokens. Files are written first, so no valid token is ever lost.
+
+    Args:
+        reuse: Keep each file that already has a valid token of its principal.
+    """
     written: list[Path] = []
     with settings.client() as client:
+        kept = _already_issued(client, files) if reuse else {}
+        every = {path: kept.get(path, each.token) for path, each in files.items()}
+        files = {path: each for path, each in files.items() if path not in kept}
+        policy = replace(policy, tokens=[each.token for each in files.values()])
         client.apply_access(policy, merge=True, validate_only=True)
         own = replace(shareable(settings), issuers=())
         try:
@@ -317,21 +330,38 @@ def issue(
                     path.unlink()
             raise
     tokens = [
-        {
-            "id": each.token.id,
-            "principal": each.token.principal,
-            "sha256": each.token.sha256,
-            "file": str(path),
-        }
-        for path, each in files.items()
+        {"id": each.id, "principal": each.principal, "sha256": each.sha256, "file": str(path)}
+        for path, each in every.items()
     ]
-    lines = [*changes, *(f"wrote {path}" for path in files)]
+    lines = [*changes, *(f"{'kept' if path in kept else 'wrote'} {path}" for path in every)]
     _output.show_object(
         settings,
         lambda: {"changes": changes, "tokens": tokens},
         name=" ".join(each["id"] for each in tokens),
         text=lambda: click.echo("\n".join(map(_output.safe, lines))),
     )
+
+
+def _already_issued(client: Client, files: Mapping[Path, IssuedToken]) -> dict[Path, Token]:
+    """The valid token in each file that exists. Raises BadInput for a file that has none."""
+    existing = [path for path in files if path.exists()]
+    known = {each.sha256: each for each in client.get_access().tokens} if existing else {}
+    found: dict[Path, Token] = {}
+    for path in existing:
+        principal, token = files[path].token.principal, None
+        with contextlib.suppress(ConfigError):
+            token = known.get(credentials.token_hash(credentials.read(path).token).hex())
+        if token is None or token.principal != principal:
+            problem = f"it has no token of {principal} in this cluster"
+        elif token.status == "suspended" or token.reinstate_until_time:
+            problem = f"its token is {token.status} (see tocsin token reactivate)"
+        elif token.status != "active":
+            problem = f"its token is {token.status}"
+        else:
+            found[path] = token
+            continue
+        raise BadInput(f"{path} exists, but {problem}; move it away to get a new one")
+    return found
 
 
 def shareable(settings: Settings) -> credentials.Credentials:
