@@ -354,7 +354,10 @@ def test_percent_signs_are_read_as_cron_reads_them(
 )
 def test_settings_reach_the_command_as_cron_reads_them(line: str, name: str, value: str) -> None:
     entry = only(f"{line}\n* * * * * true\n")
-    default = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "SHELL": "/bin/sh"}
+    default = {
+        "PATH": "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin:/snap/bin",
+        "SHELL": "/bin/sh",
+    }
     assert dict(entry.env) == {**default, name: value}
 
 
@@ -373,13 +376,14 @@ def test_shell_and_home_decide_what_runs_and_where() -> None:
     assert (entry.shell, entry.cwd) == ("/bin/bash", "/srv/reports")
     assert dict(entry.env) == {
         "HOME": "/srv/reports",
-        "PATH": "/usr/bin:/bin:/usr/sbin:/sbin",
+        "PATH": "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin:/snap/bin",
         "SHELL": "/bin/bash",
     }
     assert entry.notes[-1] == "runs in /srv/reports, from HOME"
     assert entry.payload().to_json_bytes() == (
         b'{"command":"pwd","cwd":"/srv/reports","env":{"HOME":"/srv/reports",'
-        b'"PATH":"/usr/bin:/bin:/usr/sbin:/sbin","SHELL":"/bin/bash"},"shell":"/bin/bash","stdin":null}'
+        b'"PATH":"/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin:/snap/bin",'
+        b'"SHELL":"/bin/bash"},"shell":"/bin/bash","stdin":null}'
     )
 
 
@@ -611,7 +615,8 @@ def test_a_last_line_without_its_newline_is_imported_and_said_so() -> None:
         (
             2,
             "warning",
-            "the last line does not end in a newline, so cron ignores it; it is imported",
+            "the last line does not end in a newline, so cron ignores it, and Debian's cron "
+            "the whole file; it is imported",
         )
     ]
 

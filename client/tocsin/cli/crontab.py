@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import getpass
 import os
 import re
 from collections import Counter
@@ -28,7 +27,13 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
-from tocsin.crontab._machine import is_command, is_user
+from tocsin.crontab._machine import (
+    current_user,
+    insecure_reason,
+    is_command,
+    is_user,
+    path_problems,
+)
 from tocsin.crontab._names import digest_of, distinct_names
 from tocsin.crontab._plan import NotACrontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
@@ -113,6 +118,11 @@ class _Step:
     help="Queue for the jobs.  [default: default]",
 )
 @click.option("--prune", is_flag=True, help="Delete jobs whose entries are no longer in the file.")
+@click.option(
+    "--skip-ignored",
+    is_flag=True,
+    help="In a directory, skip files that Debian's cron ignores for their owner, mode or syntax.",
+)
 @click.option("--strict", is_flag=True, help="If any line is refused, import none and exit with 4.")
 @global_options
 @pass_settings
@@ -196,12 +206,12 @@ def _plans(name: str, options: dict[str, Any], *, is_folder: bool) -> list[Plan]
     if options["tz"] is not None:
         known_zone(options["tz"])
     all_users = options["all_users"] or (is_folder and not options["user"])
-    return [
+    plans = [
         parse_crontab(
             read_text(file, "a crontab", keep_invalid=True),
             system=options["system"] or all_users or is_folder,
             default_zone=zone_name(options["tz"]) if options["tz"] else machine_zone(),
-            worker_user=options["user"] or getpass.getuser(),
+            worker_user=options["user"] or current_user(),
             source_name=source_name(file),
             job_prefix=options["prefix"],
             all_users=all_users,
@@ -209,6 +219,23 @@ def _plans(name: str, options: dict[str, Any], *, is_folder: bool) -> list[Plan]
         )
         for file in (_crontabs_in(Path(name)) if is_folder else [name])
     ]
+    return [
+        replace(plan, problems=(*plan.problems, *path_problems(plan)))
+        for plan in plans
+        if not (is_folder and _skip_ignored(plan, skip=options["skip_ignored"]))
+    ]
+
+
+def _skip_ignored(plan: Plan, *, skip: bool) -> bool:
+    """Reports a file of a folder that Debian's cron does not run. Returns whether to skip it."""
+    reason = insecure_reason(Path(plan.source_name)) or plan.syntax_error
+    if reason:
+        kind, fix = ("skipped", "") if skip else ("warning", "; --skip-ignored leaves it out")
+        _output.note(
+            f"{plan.source_name}: {kind}: Debian's cron runs none of its lines, because "
+            f"{reason}{fix}"
+        )
+    return bool(reason) and skip
 
 
 def _crontabs_in(folder: Path) -> list[str]:

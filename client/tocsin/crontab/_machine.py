@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import getpass
 import os
 import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from pathlib import Path
 
+from tocsin.crontab._plan import Plan, Problem
+
+_PROGRAM = re.compile(r"(?:^|&&|[;|])\s*([A-Za-z][\w.+-]*)(?=[\s;|&]|$)")
+_BUILTINS = frozenset({"cd", "echo", "false", "kill", "printf", "pwd", "test", "true"})
 _ZONE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+)*")
 
 
@@ -52,3 +58,38 @@ def is_command(word: str) -> bool:
 
 def is_user(name: str) -> bool:
     return os.path.expanduser(f"~{name}") != f"~{name}"
+
+
+def current_user() -> str:
+    """The user's name, or the user id if it has no account, as in many containers."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return str(os.geteuid())
+
+
+def path_problems(plan: Plan) -> Iterator[Problem]:
+    """Warns about programs that this machine has only outside the PATH of their job."""
+    which = lru_cache(maxsize=None)(shutil.which)
+    for entry in plan.entries:
+        for name in sorted(set(_PROGRAM.findall(entry.command)) - _BUILTINS):
+            if (found := which(name)) and not which(name, path=entry.env["PATH"]):
+                yield Problem(
+                    entry.line_number,
+                    "warning",
+                    f"{name} is {found} on this machine, which is outside the job's PATH",
+                    "write the full path, or set PATH in the crontab",
+                )
+
+
+def insecure_reason(path: Path) -> str:
+    """Why Debian's cron ignores a file in /etc/cron.d, whatever it contains; or empty."""
+    if not _is_roots(path.parent):
+        return ""  # a copy, whose owners and modes say nothing about the original
+    if not _is_roots(path):
+        return "root does not own it"
+    return "its group or others can write to it" if path.stat().st_mode & 0o022 else ""
+
+
+def _is_roots(path: Path) -> bool:
+    return os.name == "posix" and path.lstat().st_uid == path.stat().st_uid == 0

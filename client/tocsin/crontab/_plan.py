@@ -101,11 +101,16 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What an import would do, in the order of the lines."""
+    """What an import would do, in the order of the lines.
+
+    Attributes:
+        syntax_error: why Debian's cron would reject the whole text, or empty.
+    """
 
     source_name: str
     entries: tuple[Entry, ...]
     problems: tuple[Problem, ...]
+    syntax_error: str = ""
 
     @property
     def refused(self) -> tuple[Problem, ...]:
@@ -123,3 +128,7 @@ class Refusal(Exception):
         self.message = message
         self.fix = fix
         super().__init__(message)
+
+
+class Malformed(Refusal):
+    """A line that cron rejects too."""

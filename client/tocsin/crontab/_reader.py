@@ -23,6 +23,7 @@ from tocsin.crontab._plan import (
     NO_COMMAND,
     CrontabError,
     Entry,
+    Malformed,
     NotACrontab,
     Plan,
     Problem,
@@ -36,8 +37,9 @@ from tocsin.crontab._schedule import (
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ENV_NAME, USER_NAME
 
 # What cron gives a command that the crontab does not set. HOME, LOGNAME and USER are those of the
-# user, and so the worker's own. Debian's cron has the first two folders, and cronie all four.
-CRON_PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
+# user, and so the worker's own. Debian's cron has the first two folders, cronie the first four,
+# and Ubuntu's cron all of them.
+CRON_PATH = "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin:/snap/bin"
 
 # A file is not a crontab if more lines than this, and most so far, do not resemble an entry.
 FOREIGN_LINES_MAX = 100
@@ -107,7 +109,7 @@ def parse_crontab(
                 f"{line_number} lines are neither entries nor variables"
             )
     problems = sorted(reader.problems, key=lambda problem: problem.line_number)
-    return Plan(source_name, tuple(reader.entries), tuple(problems))
+    return Plan(source_name, tuple(reader.entries), tuple(problems), reader.syntax_error)
 
 
 _LIKE_ENTRY = re.compile(r"-?(?:@[A-Za-z]+|(?:[0-9*,/~-]+[ \t]+){3})")
@@ -135,6 +137,7 @@ class _Reader:
     all_users: bool
     is_command: Callable[[str], bool] | None
     foreign_lines: int = 0
+    syntax_error: str = ""
     entries: list[Entry] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
@@ -156,9 +159,11 @@ class _Reader:
         if lines[-1].strip(BLANKS) and not lines[-1].lstrip(BLANKS).startswith("#"):
             self._warn(
                 len(lines),
-                "the last line does not end in a newline, so cron ignores it; it is imported",
+                "the last line does not end in a newline, so cron ignores it, and Debian's cron "
+                "the whole file; it is imported",
                 "end the file with a newline, or delete the line",
             )
+            self.syntax_error = "it does not end in a newline"
 
     def read(self, line_number: int, line: str) -> None:
         content = line.lstrip(BLANKS)
@@ -177,6 +182,8 @@ class _Reader:
         except Refusal as refusal:
             if almost := ALMOST_ASSIGNMENT.match(content):
                 self.unreadable[almost[1]] = line_number
+            if isinstance(refusal, Malformed):
+                self.syntax_error = self.syntax_error or f"line {line_number} is malformed"
             self.foreign_lines += not _LIKE_ENTRY.match(content)
             self.problems.append(Problem(line_number, "refused", refusal.message, refusal.fix))
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from tocsin.crontab._plan import BLANKS, NO_COMMAND, Refusal
+from tocsin.crontab._plan import BLANKS, NO_COMMAND, Malformed, Refusal
 
 EXPRESSION_CHARS_MAX = 256
 
@@ -24,7 +24,7 @@ def split_schedule(content: str) -> tuple[list[str], str]:
     found = _FIVE_FIELDS.match(content)
     if found is None:
         count = len(content.split())
-        raise Refusal(
+        raise Malformed(
             f"got {count} word{'s' if count != 1 else ''}, expected five time fields and a command",
             "write minute, hour, day of month, month, day of week and the command; "
             "or begin a comment with #",
@@ -84,12 +84,12 @@ def checked_schedule(fields: list[str], column: str, command: str, time_zone: st
     """
     # A sixth field stands where the user or the command should.
     if len(fields) == 5 and (column or command).startswith("*"):
-        raise Refusal(
+        raise Malformed(
             "got six time fields, or a command that begins with *; cron rejects both",
             "leave out the seconds; for seconds use `tocsin job create --cron`",
         )
     if not command:
-        raise Refusal(*NO_COMMAND)
+        raise Malformed(*NO_COMMAND)
     if len(fields) == 1:
         return _checked_nickname(fields[0], column + command)
     schedule = " ".join(fields)
@@ -112,7 +112,7 @@ def _checked_nickname(nickname: str, rest: str) -> str:
     if nickname not in NICKNAMES:
         close = nickname.lower()
         fix = f"write {close} {rest}" if close in NICKNAMES else "write five time fields"
-        raise Refusal(
+        raise Malformed(
             f"got {nickname}, expected one of {', '.join(sorted(NICKNAMES))}",
             fix,
         )
@@ -176,7 +176,7 @@ def _number(word: str, high: int, text: str, spec: _Field) -> int:
     elif word.lower() in spec.names:
         return spec.names[word.lower()]
     names = f" or {'-'.join(list(spec.names)[:: spec.size - 1]).upper()}" if spec.names else ""
-    raise Refusal(
+    raise Malformed(
         f"got {word!r} in {text!r} for the {spec.title}, expected {spec.low} to {high}{names}",
         f"correct the {spec.title}",
     )
@@ -184,7 +184,7 @@ def _number(word: str, high: int, text: str, spec: _Field) -> int:
 
 def _unknown_item(item: str, spec: _Field) -> Refusal:
     if not item:
-        return Refusal(
+        return Malformed(
             f"got an empty item in the list for the {spec.title}", "remove the extra comma"
         )
     if "~" in item:
@@ -200,11 +200,11 @@ def _unknown_item(item: str, spec: _Field) -> Refusal:
         )
     found = _OTHER_CRONS.fullmatch(item) if item.isalpha() else _OTHER_CRONS.search(item)
     if found:
-        return Refusal(
+        return Malformed(
             f"got {item!r} for the {spec.title}, which crontab(5) does not support",
             "use `tocsin job create --cron` for Tocsin's cron extensions",
         )
-    return Refusal(
+    return Malformed(
         f"got {item!r} for the {spec.title}, expected *, a value or a range, with an optional "
         "/step",
         f"correct the {spec.title}",
