@@ -63,3 +63,17 @@ def test_refusals_give_advice(run, options, advice):
 def test_dialects_renumber_weekdays(theirs, ours):
     assert translate(f"5 0 9 ? * {theirs}", Dialect.QUARTZ) == f"5 0 9 * * {ours}"
     assert translate(f"cron(0 9 ? * {theirs} *)", Dialect.EVENTBRIDGE) == f"0 9 * * {ours}"
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours"),
+    [
+        ("0 0 22-2 * * ?", "0 22,23,0,1,2 * * *"),
+        ("0 0 0 28-3 * ?", "0 0 28,29,30,31,1,2,3 * *"),
+        ("0 0 0 1 NOV-FEB ?", "0 0 1 11,12,1,2 *"),
+        ("0 /15 * * * ?", "*/15 * * * *"),
+        ("50-10/7 5,58-1 9-17 /10 * ?", "50,57,4 5,58,59,0,1 9-17 */10 * *"),
+    ],
+)
+def test_dialects_expand_wrapping_ranges(theirs, ours):
+    assert translate(theirs, Dialect.QUARTZ) == ours

@@ -69,3 +69,48 @@ def test_apply_takes_the_name_and_zone_from_the_file_or_options(run, client):
         "a/b": "Europe/Rome",
     }
     assert "2039-12-31 15:00" in run("calendar preview -f Days.ics --after 2039-12-01").stdout
+
+
+@pytest.mark.parametrize("named", ["UTC", "Etc/UTC", "GMT"])
+def test_a_file_that_names_utc_needs_a_zone_too(named):
+    text = ics(START).replace("Asia/Tokyo", named)
+    (warning,) = read_ics(text, "f", name="a", zone="", today=date(2040, 1, 1)).warnings
+    assert "--tz" in warning.message
+    assert read_ics(text, "f", name="a", zone="UTC", today=date(2040, 1, 1)).warnings == []
+
+
+DAILY = f"{START} RRULE:FREQ=DAILY;UNTIL=20400104T150000Z"  # midnight of the 5th in Tokyo
+
+
+@pytest.mark.parametrize(
+    ("events", "days"),
+    [
+        ([DAILY], [(1, 5)]),
+        ([f"{DAILY} EXDATE:20400102T150000Z"], [(1, 2), (4, 5)]),
+        ([f"{DAILY} RDATE:20400107T150000Z"], [(1, 5), (8, 8)]),
+        ([DAILY, "RECURRENCE-ID:20400102T150000Z DTSTART:20400109"], [(1, 2), (4, 5), (9, 9)]),
+        ([f"{START} RRULE:FREQ=DAILY;UNTIL=20400104T235959Z"], [(1, 4)]),
+        (
+            [
+                "DTSTART;TZID=Europe/Berlin:20400101T000000 DURATION:P1D "
+                "RRULE:FREQ=DAILY;COUNT=3 EXDATE:20400101T230000Z"
+            ],
+            [(1, 1), (3, 3)],
+        ),
+    ],
+)
+def test_utc_times_mean_their_local_day(events, days):
+    test_events_become_dates(events, days)
+
+
+def test_a_utc_midnight_is_a_date_west_of_utc():
+    text = ics(f"{START} RRULE:FREQ=DAILY;UNTIL=20400104T000000Z EXDATE:20400102T000000Z")
+    found = read_ics(text, "f", name="a", zone="America/New_York", today=date(2040, 1, 1))
+    days = [(each.first, each.last) for each in found.calendar.dates]
+    assert days == [("2040-01-01", "2040-01-01"), ("2040-01-03", "2040-01-04")]
+
+
+@pytest.mark.parametrize("fold", [b"\r\n ", b"\n\t"])
+def test_a_line_can_be_folded_inside_a_character(run, fold):
+    content = ics(START).replace("Feast", "Fête").encode().replace(b"\xc3", b"\xc3" + fold)
+    assert "Fête" in run("calendar apply -f a.ics --dry-run", {"a.ics": content}).output

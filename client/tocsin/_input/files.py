@@ -81,7 +81,11 @@ def read_text(
     Args:
         keep_invalid: treat all lines that way, for a parser that rejects single lines.
     """
-    content = read_bytes(name, kind, limit)
+    return decode(read_bytes(name, kind, limit), name, keep_invalid=keep_invalid)
+
+
+def decode(content: bytes, name: str | Path, *, keep_invalid: bool = False) -> str:
+    """Decodes the content of a file as `read_text` does."""
     mark, encoding = next(
         (known for known in _BYTE_ORDER_MARKS if content.startswith(known[0])), (b"", "UTF-8")
     )

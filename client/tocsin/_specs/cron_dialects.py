@@ -8,6 +8,7 @@ import re
 from tocsin._specs.errors import SpecError
 
 _WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
+_MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
 _DAY = f"([1-7]|{'|'.join(_WEEKDAYS)})"
 
 
@@ -44,8 +45,28 @@ def _translate(text: str, dialect: Dialect) -> str:
         raise SpecError("a step after a name is ambiguous; list the values")
     if re.fullmatch(r"0*(29|30|31)W", day):
         raise SpecError(f"{day} is ambiguous in shorter months; LW is the last weekday")
+    second, minute = _unwrapped(second, 0, 59), _unwrapped(minute, 0, 59)
+    hour, day = _unwrapped(hour, 0, 23), _unwrapped(day, 1, 31)
+    month = _unwrapped(month, 1, 12, _MONTHS)
     five = f"{minute} {hour} {'*' if day == '?' else day} {month} {_weekdays(weekday)}"
     return five if second == "0" else f"{second} {five}"
+
+
+def _unwrapped(text: str, low: int, high: int, names: tuple[str, ...] = ()) -> str:
+    """Lists the values of ranges that wrap around, such as 22-2, and writes /n as */n."""
+    numbers = {name: number for number, name in enumerate(names, start=low)}
+    numbers |= {form: n for n in range(low, high + 1) for form in (str(n), f"{n:02}")}
+    size = high - low + 1
+    items = []
+    for item in text.split(","):
+        match = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
+        first, last = (numbers.get(match[1], -1), numbers.get(match[2], -1)) if match else (-1, -1)
+        if match and first > last >= low:
+            values = range(first, last + size + 1, int(match[3] or 1))
+            items += [str((value - low) % size + low) for value in values]
+        else:
+            items.append(f"*{item}" if item.startswith("/") else item)
+    return ",".join(items)
 
 
 def _weekdays(text: str) -> str:
@@ -61,7 +82,7 @@ def _weekdays(text: str) -> str:
 
 
 def _weekday_range(item: str) -> str:
-    match = re.fullmatch(rf"{_DAY}(?:-{_DAY})?(?:/([1-7]))?", item.replace("*", "1-7"))
+    match = re.fullmatch(rf"{_DAY}(?:-{_DAY})?(?:/([1-7]))?", re.sub(r"^\*|^(?=/)", "1-7", item))
     if match is None:
         raise SpecError(f"cannot parse the weekday {item[:32]!r}; use SUN-SAT, or 1-7 from Sunday")
     first, step = _number(match[1]), int(match[3] or 1)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterable, Iterator
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any
 
 import icalendar
@@ -12,7 +13,8 @@ from dateutil.rrule import rrulestr
 
 from tocsin._input.tree import Fault, shown
 from tocsin._specs.calendar_file import CalendarDocument
-from tocsin._specs.times import zone_name
+from tocsin._specs.errors import SpecError
+from tocsin._specs.times import known_zone, zone_name
 from tocsin.calendar import Calendar, CalendarDates
 from tocsin.errors import ConfigError
 
@@ -38,12 +40,12 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
         # Bytes, because icalendar treats a one-line string as a path.
         roots = icalendar.Calendar.from_ical(text.strip().encode(errors="replace"), multiple=True)
         events = [event for root in roots for event in root.walk("VEVENT")]
-        zone = zone or str(roots[0].get("X-WR-TIMEZONE", ""))
+        named = zone_name(str(roots[0].get("X-WR-TIMEZONE", "")))
     except RecursionError:
         raise ConfigError(f"{source}: nested too deeply") from None
     except _MALFORMED as error:
         raise ConfigError(f"{source}: invalid iCalendar: {str(error)[:200]}") from error
-    reader = _Events(today)
+    reader = _Events(today, zone or named)
     titled: list[tuple[tuple[date, date], str]] = []
     # An event that replaces one repeat must be read before its series.
     for event in sorted(events, key=lambda event: "RECURRENCE-ID" not in event):
@@ -65,8 +67,13 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
         warnings.append(Fault("", f"repeating events are stored until {reader.horizon}; {fix}"))
     elif spans[-1][1] < today:
         warnings.append(Fault("", f"the last event was on {spans[-1][1]}; use a newer file"))
-    if not zone:
-        warnings.append(Fault("", "the file names no time zone, so days are in UTC; pass --tz"))
+    # Holiday feeds name UTC although their dates are local ones.
+    if not zone and named.removeprefix("Etc/") in ("", "UTC", "GMT"):
+        what = f"{named} as its" if named else "no"
+        warnings.append(
+            Fault("", f"the file names {what} time zone, so days are in UTC; pass --tz")
+        )
+    zone = zone or named
     calendar = Calendar(
         name=name, time_zone=zone_name(zone), dates=tuple(CalendarDates(*span) for span in spans)
     )
@@ -81,7 +88,10 @@ def read_ics(text: str, source: str, *, name: str, zone: str, today: date) -> Ca
 class _Events:
     """Expands events to their first and last days."""
 
-    def __init__(self, today: date) -> None:
+    def __init__(self, today: date, zone: str) -> None:
+        self._zone: tzinfo = UTC
+        with contextlib.suppress(SpecError):  # The cluster reports a zone that it does not know.
+            self._zone = known_zone(zone)
         self.horizon = date(today.year + YEARS_AHEAD, 12, 31)
         self.truncated = False
         self.warnings: list[Fault] = []
@@ -97,7 +107,7 @@ class _Events:
         if "EXRULE" in event or (original and "RANGE" in original.params):
             raise ValueError("EXRULE and RANGE are not supported; list the dates with EXDATE")
         if original:
-            replaced.add(_day(original.dt))
+            replaced.add(self._local_day(original.dt, event))
         if str(event.get("STATUS")).upper() == "CANCELLED":
             self.warnings.append(Fault(_title(event), "skipped, because it is cancelled"))
             return []
@@ -109,25 +119,38 @@ class _Events:
         starts = {first}
         if not original:
             for rule in _all(event, "RRULE"):
-                starts.update(self._repeated(rule, event.start))
-            starts = (starts | _dates(event, "RDATE")) - _dates(event, "EXDATE") - replaced
+                starts.update(self._repeated(rule, event))
+            starts |= self._dates(event, "RDATE")
+            starts -= self._dates(event, "EXDATE") | replaced
         return [(start, start + (days - 1) * _DAY) for start in starts]
 
-    def _repeated(self, rule: Any, start: date) -> Iterator[date]:
+    def _dates(self, event: Any, key: str) -> set[date]:
+        return {self._local_day(item.dt, event) for line in _all(event, key) for item in line.dts}
+
+    def _local_day(self, value: object, event: Any) -> date:
+        """The day of a time in the event's zone, or else in the calendar's."""
+        if not isinstance(value, datetime) or value.tzinfo is None:
+            return _day(value)
+        if zone := getattr(getattr(event.get("DTSTART"), "dt", None), "tzinfo", None):
+            return value.astimezone(zone).date()
+        # Some exporters write a plain date as its first or last second, in any zone.
+        if value.time() in (time(), time(23, 59, 59)):
+            return value.date()
+        return value.astimezone(self._zone).date()
+
+    def _repeated(self, rule: Any, event: Any) -> Iterator[date]:
         if rule.get("FREQ", [""])[0] not in ("DAILY", "WEEKLY", "MONTHLY", "YEARLY"):
             raise ValueError("RRULE needs a FREQ of DAILY, WEEKLY, MONTHLY or YEARLY")
         if rule.get("INTERVAL", [1])[0] < 1:
             raise ValueError("RRULE needs an INTERVAL of 1 or more")
         # Exporters mix dates and UTC times in UNTIL, which dateutil rejects.
-        until = rule.pop("UNTIL", [date.max])[0]
-        if isinstance(start, datetime) and start.tzinfo and getattr(until, "tzinfo", None):
-            until = until.astimezone(start.tzinfo)
-        midnight = datetime.combine(_day(start), time())
+        until = self._local_day(rule.pop("UNTIL", [date.max])[0], event)
+        midnight = datetime.combine(_day(event.start), time())
         for repeat in rrulestr(rule.to_ical().decode(), dtstart=midnight):
             self._repeats += 1
             if self._repeats > REPEATS_MAX:
                 raise ValueError(f"too many repeats; the limit is {REPEATS_MAX:,} per file")
-            if repeat.date() > _day(until):
+            if repeat.date() > until:
                 return
             if repeat.date() > self.horizon:
                 self.truncated = True
@@ -160,10 +183,6 @@ def _merged(spans: Iterable[tuple[date, date]]) -> list[tuple[date, date]]:
 def _all(event: Any, key: str) -> list[Any]:
     found = event.get(key, [])
     return found if isinstance(found, list) else [found]
-
-
-def _dates(event: Any, key: str) -> set[date]:
-    return {_day(item.dt) for line in _all(event, key) for item in line.dts}
 
 
 def _day(value: object) -> date:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import click
 
-from tocsin._input.files import source_name
+from tocsin._input.files import decode, read_bytes, source_name
 from tocsin._specs.calendar_file import CalendarDocument, read_calendars
 from tocsin._specs.times import zone_name
-from tocsin.cli._files import BadInput, list_files, read_text, warn
+from tocsin.cli._files import BadInput, file_errors, list_files, warn
 from tocsin.errors import ConfigError, InvalidArgument
 
 
@@ -39,8 +39,17 @@ def load(
     return documents
 
 
+@file_errors()
+def _text(file: str) -> str:
+    content = read_bytes(file, "a calendar file")
+    if re.match(rb"(?i)(?:\xef\xbb\xbf)?\s*BEGIN:VCALENDAR", content):
+        # A line can be folded inside a character (RFC 5545, section 3.1).
+        content = re.sub(rb"\r?\n[ \t](?=[\x80-\xbf])", b"", content)
+    return decode(content, file)
+
+
 def _read(file: str, name: str, zone: str) -> Iterator[CalendarDocument]:
-    text, source = read_text(file, "a calendar file"), source_name(file)
+    text, source = _text(file), source_name(file)
     if re.match(r"(?i)\s*BEGIN:VCALENDAR", text):
         from tocsin._specs.ics_file import read_ics  # noqa: PLC0415 - icalendar is slow to import
 
