@@ -86,6 +86,8 @@ class _Dumper(yaml.SafeDumper):
 def _represented(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     """Text in lines where it has several; quoted where documents would read a number for it."""
     style = "|" if "\n" in text.strip() else "'" if _NUMBER.fullmatch(text) else None
+    if re.search("[\x85\u2028\u2029]", text):
+        style = '"'  # YAML reads these as line breaks unless they are escaped.
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 

@@ -38,9 +38,8 @@ class LazyGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        if summaries := self._summaries(ctx):
-            with formatter.section("Commands"):
-                formatter.write_dl(summaries)
+        with formatter.section("Commands"):
+            formatter.write_dl(self._summaries(ctx))
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem  # noqa: PLC0415 - as click does

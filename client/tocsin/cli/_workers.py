@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tocsin.errors import ApiError
+from tocsin.workers.celery import HANDLER as CELERY_HANDLER
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
 from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 _STOCK = {
     SHELL_HANDLER: ("tocsin worker shell", "default"),
     HTTP_HANDLER: ("tocsin worker http", "default"),
+    CELERY_HANDLER: ("tocsin worker celery APP", "default"),
     NOTIFY_HANDLER: ("tocsin worker notify", NOTIFY_QUEUE),
 }
 

@@ -28,6 +28,7 @@ from tocsin.cli._worker_options import (
     start_logging,
     worker_options,
 )
+from tocsin.cli.worker_celery import celery
 from tocsin.cli.worker_http import http_, notify
 from tocsin.cli.worker_kubernetes import kubernetes
 from tocsin.cli.worker_run import run as run_python
@@ -102,6 +103,7 @@ def shell(settings: Settings, /, **options: Any) -> None:
     runner.run()
 
 
+worker.add_command(celery)
 worker.add_command(http_)
 worker.add_command(kubernetes)
 worker.add_command(notify)

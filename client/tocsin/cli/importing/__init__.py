@@ -7,7 +7,10 @@ import click
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import global_options
 
-_COMMANDS: dict[str, tuple[str, str]] = {}
+_COMMANDS = {
+    "celery": ("tocsin.cli.importing.celery", "Import the schedule of Celery beat."),
+    "systemd": ("tocsin.cli.importing.systemd", "Import systemd timers."),
+}
 
 
 @click.group("import", cls=LazyGroup, lazy=_COMMANDS)
@@ -21,4 +24,5 @@ def import_() -> None:
     \b
     Examples:
       tocsin import systemd /etc/systemd/system --dry-run
+      tocsin import celery shop --start +2h
     """

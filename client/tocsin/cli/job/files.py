@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._specs.job_apply import CHUNK, refusals, result_of, store_all, validate_all
@@ -357,8 +358,10 @@ def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
 
 
 def note_past(new: Iterable[Document]) -> None:
-    """Says which new jobs run at once since a time of theirs is over, as after an export."""
+    """Reports new jobs that run at once, as after an export, or that missed their handover."""
     now = datetime.now(UTC)
+    new = list(new)
+    _warn_of_late_handover(new, now)
     names = [
         document.name
         for document in new
@@ -368,6 +371,22 @@ def note_past(new: Iterable[Document]) -> None:
     if names:
         shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
         _output.note(f"new jobs scheduled in the past run immediately: {shown}")
+
+
+def _warn_of_late_handover(new: Sequence[Document], now: datetime) -> None:
+    late: dict[datetime, list[str]] = {}
+    for document in new:
+        starts = [each.start_time for each in document.job.schedules if not isinstance(each, At)]
+        start = min(filter(None, starts), default=now)
+        if IMPORT_LABEL in document.job.labels and all(starts) and start < now:
+            late.setdefault(start, []).append(document.name)
+    for start, names in late.items():
+        shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
+        _output.note(
+            f"warning: the handover time {shown_instant(start)} has passed for {shown}. If the old "
+            "scheduler is still running, stop it now. If not, `tocsin job backfill` runs the times "
+            "that were missed."
+        )
 
 
 def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
