@@ -58,7 +58,7 @@ class Person:
     @contextlib.asynccontextmanager
     async def running(self, *arguments, **variables):
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tocsin", *map(str, arguments), "--timeout", "60"),
+            *(sys.executable, "-m", "tocsin", *map(str, arguments), "--timeout", "60s"),
             cwd=self.home,
             env={"PATH": os.environ["PATH"], "HOME": str(self.home), **variables},
             stdin=subprocess.DEVNULL,

@@ -85,7 +85,8 @@ def through_browser(app: oidc.App, flow: oidc.CodeFlow, port: int) -> str:
         url = provider.authorization_url(flow, redirect_uri)
         threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
         try:
-            _output.note(f"If no browser opens, visit this address, or use --device:\n{url}")
+            _output.note("If no browser opens, use --device, or visit this address:")
+            _output.note(url)
             threading.Thread(target=webbrowser.open, args=[url], daemon=True).start()
             callback = callbacks.get(timeout=BROWSER_WAIT_S)
         except queue.Empty:
