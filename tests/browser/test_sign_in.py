@@ -151,6 +151,7 @@ async def test_people_sign_in_and_stay_signed_in_through_a_leader_kill(
     await page.goto(next(url for url in reversed(visited) if "/login/callback?" in url))
     await expect(page.get_by_role("alert")).to_contain_text("already used")
 
+    await page.goto("about:blank")
     scratch.kill(leader)
     await bob.run("job", "create", "billing/report", "--queue", "billing", "--command", "true")
     session = json.loads(await cy.run("whoami", "-o", "json"))["session"]

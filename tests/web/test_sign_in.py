@@ -83,6 +83,7 @@ async def test_a_workload_signs_in_without_a_stored_secret(site, issuer, tmp_pat
         tocsin whoami || echo "exit $?"
         tocsin login --github-actions
         export TOCSIN_CREDENTIALS=../admin.cred
+        tocsin session list -o json > sessions.json
         tocsin session end job
         tocsin access export | tocsin access apply -f - --prune""",
         XDG_CONFIG_HOME=str(tmp_path / "home"),
@@ -94,6 +95,8 @@ async def test_a_workload_signs_in_without_a_stored_secret(site, issuer, tmp_pat
     assert text.count("signed in to test as job, with editor:red") == 2
     for part in ("Binding deploy editor:red", "exit 6", "sessions ended 1", "no changes"):
         assert part in text
+    (session,) = json.loads((tmp_path / "elsewhere/sessions.json").read_text())
+    assert session["bindings"] == [{"binding": "deploy", "roles": ["editor:red"]}]
     assert b"run tocsin login" in errors
     assert "token" not in json.loads((tmp_path / "connection.json").read_text())
     assert (tmp_path / "home/tocsin/login.cred").stat().st_mode & 0o077 == 0

@@ -21,8 +21,6 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
-import msgspec
-
 from tocsin._transport.addresses import is_loopback, join_address
 from tocsin._transport.credentials import Credentials
 from tocsin.errors import ConfigError, NotAllowed, Unavailable
@@ -47,6 +45,8 @@ class App:
 
 def apps_of(credentials: Credentials) -> list[App]:
     """The issuers of a credential or connection file. Raises ConfigError."""
+    import msgspec  # noqa: PLC0415 - `tocsin login --help` does not need it
+
     try:
         apps = msgspec.convert(credentials.issuers, list[App])
     except msgspec.ValidationError as error:

@@ -35,6 +35,8 @@ MESSAGES: dict[type[object], type[Message]] = {
     access.AccessEvent: access_pb2.AccessEvent,
     access.NamespacePolicy: access_pb2.NamespacePolicy,
     access.Principal: access_pb2.Principal,
+    access.BoundRoles: access_pb2.BoundRoles,
+    access.SignInSession: access_pb2.SignInSession,
     access.Token: access_pb2.Token,
     calendar.Calendar: calendar_pb2.Calendar,
     calendar.CalendarDates: calendar_pb2.CalendarDates,
