@@ -135,6 +135,8 @@ def parse_event(text: str, host_zone: str | None) -> Event:
     second = re.sub(r"(?<=[0-9])\.0+(?![0-9])", "", match["second"] or "0")
     if re.search(r"[0-9]\.[0-9]", second):
         raise Refusal("Tocsin schedules whole seconds; remove the fraction")
+    if re.search(r"(?:^|,)0*([0-9]+)\.\.0*\1(?:,|$)", second):
+        raise _invalid()  # systemd accepts a range of one value in every field but this one.
     day = match["day"] or "*"
     backwards = match["mark"] == "~" and day != "*"
     pattern = Pattern(
