@@ -227,6 +227,10 @@ def job_file_value(field: job_fields.Field) -> str:
         return "mapping; see [parameters](../guide/parameters.md)"
     if isinstance(kind, values.Pairs):
         return f"mapping of {kind.metavar.lower().replace('=', ' to ')}"
+    if kind is values.PARTS:
+        return "1 to 10,000, or a list"
+    if kind is values.HOSTS:
+        return "`true`, or mapping of key to value"
     if isinstance(kind, values.Flag):
         return "`true`, `false`"
     if isinstance(kind, values.Number):

@@ -92,6 +92,9 @@ SAMPLES = {
             }
         ]
     },
+    "parts": {"parts": {"count": 16}, "max_parallel": 4, "tolerate": 2},
+    "named parts": {"parts": {"names": ["eu", "2024"]}},
+    "hosts": {"each_host": {"labels": {"role": "web"}}, "host_wait": "81s", "jitter": "82s"},
     "labels": {"labels": {"team": "pay"}},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
     "needs": {
@@ -174,7 +177,7 @@ def leaves(value, path=""):
         parts = structs.asdict(value).items()
     elif isinstance(value, Message):
         return leaves(json_format.MessageToDict(value, preserving_proto_field_name=True))
-    elif isinstance(value, dict) and path != "labels":
+    elif isinstance(value, dict) and not path.endswith("labels"):
         parts = value.items()
     elif isinstance(value, list | tuple) and value and isinstance(value[0], dict | Struct):
         return set().union(*(leaves(item, path) for item in value))
@@ -221,6 +224,7 @@ def test_admission_sets_every_stored_field(config):
         needs=(model.Need(""),),
         notify=model.Notify(()),
         params=(model.Param(""),),
+        fan_out=model.FanOut(),
     )
     defaults = leaves(blank) | leaves(JobSpec(""))
     expected = names(leaves(blank)) - PLANNED

@@ -66,6 +66,11 @@ class Context:
         upstream_run: The run that started this one through `Job.after`, or empty.
         event: The event that a subscription's run delivers. None for other runs, including a
             triggered test of a subscription.
+        part: For a child, the name of its part or host; otherwise empty. Numbered parts are named
+            by their index.
+        part_index: For a child, its index, from 0.
+        part_count: The number of children of its parent. 0 for a run that is no child.
+        host: The host of an `each_host` job's child, or empty.
         trigger_traceparent: The W3C trace context of the run's trigger, or empty.
         span_traceparent: The trace context of the attempt's OpenTelemetry span, or empty.
         tracestate: The vendor data that accompanies `traceparent`, or empty.
@@ -108,6 +113,10 @@ class Context:
     span_traceparent: str = ""
     tracestate: str = ""
     params: Mapping[str, Any] = field(default_factory=dict)
+    part: str = ""
+    part_index: int = 0
+    part_count: int = 0
+    host: str = ""
     control: Control = field(repr=False)
 
     @property

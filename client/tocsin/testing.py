@@ -24,7 +24,7 @@ from tocsin._transport.channel import Pool
 from tocsin.client import AsyncClient, Client
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
-from tocsin.types import Event, Run
+from tocsin.types import Event, Part, Run
 from tocsin.worker import Worker
 from tocsin.worker._attempt import Setting, call_arguments, encoded_result
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
@@ -76,6 +76,8 @@ def run_handler(  # type: ignore[overload-overlap]  # an async function is no pl
     nominal_time: datetime | None = ...,
     stopped: ControlFlow | None = ...,
     run: str = ...,
+    as_part: Part | None = ...,
+    as_host: str = ...,
     arguments: Mapping[str, object] | None = ...,
     payload: bytes | None = ...,
     **more_arguments: object,
@@ -95,6 +97,8 @@ def run_handler(
     nominal_time: datetime | None = ...,
     stopped: ControlFlow | None = ...,
     run: str = ...,
+    as_part: Part | None = ...,
+    as_host: str = ...,
     arguments: Mapping[str, object] | None = ...,
     payload: bytes | None = ...,
     **more_arguments: object,
@@ -113,6 +117,8 @@ def run_handler(
     nominal_time: datetime | None = None,
     stopped: ControlFlow | None = None,
     run: str = "default/test/manual-1",
+    as_part: Part | None = None,
+    as_host: str = "",
     arguments: Mapping[str, object] | None = None,
     payload: bytes | None = None,
     **more_arguments: object,
@@ -125,6 +131,8 @@ def run_handler(
     Args:
         function: The handler, or a function that is declared with `Worker.job`.
         attempt, fencing_token, checkpoint, event, nominal_time, run: Values for the context.
+        as_part: Calls it as this part, such as `Part(name="eu", index=0, count=2)`.
+        as_host: Calls it as the child of an `each_host` job on this host.
         timeout: The attempt timeout for `remaining()` and `deadline`, as a timedelta or in seconds.
         stopped: An exception for `check()` to raise from the start, such as `Cancelled("test")`.
         arguments: Handler arguments whose names clash with these options.
@@ -150,6 +158,7 @@ def run_handler(
     if handler is not function:
         given = job_arguments(function) | given
         params = param_values(job_params(function), given)
+    part = as_part or Part(name=as_host, index=0, count=1 if as_host else 0)
     context = Context(
         run=run,
         job=run.rpartition("/")[0],
@@ -169,6 +178,10 @@ def run_handler(
         checkpoint=checkpoint,
         event=event,
         params=params,
+        part=part.name,
+        part_index=part.index,
+        part_count=part.count,
+        host=as_host,
         control=control,
     )
     raw = payload is not None

@@ -33,11 +33,13 @@ __all__ = [
     "AuditFault",
     "AuditFaultKind",
     "Backup",
+    "Children",
     "ClusterStatus",
     "Explanation",
     "ExplanationStep",
     "Fence",
     "Fire",
+    "Host",
     "ItemResult",
     "Job",
     "JobAlert",
@@ -51,6 +53,7 @@ __all__ = [
     "OccurrenceOutcome",
     "OccurrenceRange",
     "OverlapPolicy",
+    "Part",
     "Preview",
     "ProcessExit",
     "Queue",
@@ -158,6 +161,7 @@ class RunCause(enum.StrEnum):
         AFTER: A run of an upstream job ended.
         BACKFILL: A backfill created it.
         EVENT: An event matched its subscription.
+        CHILD: It is one part or host of its parent.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -167,6 +171,7 @@ class RunCause(enum.StrEnum):
     AFTER = "AFTER"
     BACKFILL = "BACKFILL"
     EVENT = "EVENT"
+    CHILD = "CHILD"
 
 
 class EventKind(enum.StrEnum):
@@ -456,6 +461,11 @@ class Job:
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
         params: The values that an operator may set when triggering the job, at most 32.
+        parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
+        each_host: Runs a child on every host of the queue, or on those that have these labels.
+        max_parallel: The most children of the job that run at once. 0 for no limit.
+        tolerate: How many children of a run may fail while the run succeeds.
+        host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
         held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
@@ -538,6 +548,11 @@ class Job:
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None
     params: Sequence[Param] = ()
+    parts: int | Sequence[str] = 0
+    each_host: bool | Mapping[str, str] = False
+    max_parallel: int = 0
+    tolerate: int = 0
+    host_wait: timedelta | None = None
 
     def __post_init__(self) -> None:
         # Policies may be written as plain text; a name that there is none of is a ValueError.
@@ -546,6 +561,10 @@ class Job:
         object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))
         after = tuple(After(each) if isinstance(each, str) else each for each in items(self.after))
         object.__setattr__(self, "after", after)
+        if not isinstance(self.parts, int):
+            object.__setattr__(self, "parts", tuple(items(self.parts)))
+        if self.each_host == {}:
+            object.__setattr__(self, "each_host", True)
         if self.needs != ():
             given = (self.needs,) if isinstance(self.needs, Need) else items(self.needs)
             needs = tuple(each if isinstance(each, Need) else Need(each) for each in given)
@@ -672,6 +691,38 @@ class Attempt:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Part:
+    """One child's place among the children of its parent.
+
+    Attributes:
+        name: The name of the part or host. For numbered parts, the index.
+        index: From 0.
+        count: The number of children.
+    """
+
+    name: str
+    index: int
+    count: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Children:
+    """How a parent's children have ended so far.
+
+    Attributes:
+        count: The number of children. 0 for an `each_host` run that has not started.
+        succeeded_count: Those that have succeeded, also before a retry.
+        failed_count: Those that have failed.
+        cancelled_count: Those that were cancelled, or skipped by the overlap policy.
+    """
+
+    count: int
+    succeeded_count: int
+    failed_count: int
+    cancelled_count: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Run:
     """One execution of a job, made of one or more attempts.
 
@@ -703,6 +754,11 @@ class Run:
         attempt_count: The number of attempts used so far.
         max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
         awaits_needs: It is pending because it waits for `Job.needs`.
+        parent: For a child, the name of its parent; otherwise empty.
+        part: For a child, which one it is.
+        host: For a child of an `each_host` job, its host.
+        children: For a parent, how its children have ended so far. List them with the filter
+            `parent=NAME`.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
         refused_report_count: The number of worker reports that arrived after their lease had ended.
         upstream: The run that started it through `Job.after`, or empty.
@@ -751,6 +807,10 @@ class Run:
     awaits_needs: bool = False
     params: Mapping[str, str] = field(default_factory=dict, hash=False)
     payload: bytes = field(default=b"", compare=False)
+    parent: str = ""
+    part: Part | None = None
+    host: str = ""
+    children: Children | None = None
 
     @property
     def job(self) -> str:
@@ -1131,6 +1191,29 @@ class Fence:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Host:
+    """A host in the roster of one queue. `each_host` jobs run on it.
+
+    Attributes:
+        name: The name that its workers give.
+        queue: The queue. A host that serves several is listed once for each.
+        labels: The labels of the worker that connected last.
+        principal: The only principal that may use the name in this queue. Empty without `auth:`.
+        join_time: When it first joined. It gets no earlier occurrences.
+        connected: One of its workers is connected.
+        absent_since_time: When the leader found it absent. None while it is present.
+    """
+
+    name: str
+    queue: str
+    labels: Mapping[str, str]
+    principal: str
+    join_time: datetime | None
+    connected: bool
+    absent_since_time: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class WorkerInfo:
     """A worker process, as the leader sees it.
 
@@ -1145,6 +1228,7 @@ class WorkerInfo:
         draining: It takes no more runs.
         sdk: The name and version of its library.
         labels: The labels that it was started with.
+        host: The name under which it has joined the roster, or empty.
         lost: It is disconnected but still holds leases. Its other details are unknown.
     """
 
@@ -1159,6 +1243,7 @@ class WorkerInfo:
     sdk: str
     labels: Mapping[str, str]
     lost: bool = False
+    host: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

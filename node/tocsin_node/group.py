@@ -17,10 +17,12 @@ from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.deadlines import Deadlines
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.job_cleaner import JobCleaner
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.needs import Needs
+from tocsin_node.leader.parents import Parents
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.timers import TimerLoop
@@ -81,6 +83,7 @@ class RaftGroup:
             may_plan_zones=lambda: self.fitness.may_plan_zones,
         )
         self.dispatcher.upcoming = ticker.backlog
+        self.hosts = Hosts(self.replica, self.dispatcher.sessions)
         self.leadership = Leadership(
             self.replica,
             fitness=self.fitness,
@@ -89,6 +92,8 @@ class RaftGroup:
                 self.leases,
                 self.dispatcher,
                 Deadlines(self.replica),
+                Parents(self.replica),
+                self.hosts,
                 ticker,
                 Watchdog(self.replica),
                 TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),

@@ -21,7 +21,7 @@ from tocsin_node.config import Config
 from tocsin_node.core import machine
 from tocsin_node.core.batch import Group, pack, size, unpack
 from tocsin_node.core.command import SCHEMA, Command, schema_needed
-from tocsin_node.core.model import Run, RunProgress, Scope
+from tocsin_node.core.model import Run, RunProgress, RunState, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import fanout
 from tocsin_node.core.shares import LocalLimit, Resource
@@ -103,11 +103,19 @@ class Changes:
         """Runs that have ended, or are gone."""
         return self._sorted_runs[2]
 
+    @property
+    def started(self) -> list[str]:
+        """Parents whose children are under way. They are neither waiting nor leased."""
+        return self._sorted_runs[3]
+
     @cached_property
-    def _sorted_runs(self) -> tuple[list[Run], list[tuple[RunProgress, list[str]]], list[str]]:
+    def _sorted_runs(
+        self,
+    ) -> tuple[list[Run], list[tuple[RunProgress, list[str]]], list[str], list[str]]:
         waiting: list[Run] = []
         leased: list[tuple[RunProgress, list[str]]] = []
         over: list[str] = []
+        started: list[str] = []
         found = list(filter(None, self.left_runs))
         if len(found) < len(self.runs):
             there = self.state.runs
@@ -117,9 +125,11 @@ class Changes:
                 over += [run.name for run in alike]
             elif stage.lease is not None:
                 leased.append((stage, [run.name for run in alike]))
+            elif stage.state is RunState.LEASED:
+                started += [run.name for run in alike]
             else:
                 waiting += alike
-        return waiting, leased, over
+        return waiting, leased, over, started
 
 
 Listener = Callable[[Changes], None]

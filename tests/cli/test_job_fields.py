@@ -36,7 +36,9 @@ def sample(kind):
         return str(kind.minimum)
     if isinstance(kind, values.Choice):
         return kind.names[-1]
-    return "k=v" if isinstance(kind, values.Pairs) else "90s"
+    if kind is values.PARAM:
+        return "day"
+    return "k=v" if isinstance(kind, values.Pairs) or kind is values.HOSTS else "90s"
 
 
 @pytest.mark.parametrize("field", ATTRIBUTE_FIELDS, ids=lambda field: field.key)

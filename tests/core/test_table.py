@@ -62,6 +62,7 @@ A run starts as `PENDING` and ends as `SUCCEEDED`, `FAILED` or `CANCELLED`.
   cancelled when its attempt ends, unless that attempt succeeds.
 - A `PENDING` run that misses its start deadline becomes `CANCELLED`.
 - A manual retry returns a `FAILED` or `CANCELLED` run to `PENDING`.
+- A [parent](../guide/fan-out.md) is `LEASED` without a lease until its last child ends.
 
 The tables are generated from `tests/core/test_table.py`, which checks every cell against the state
 machine."""
@@ -122,6 +123,11 @@ MoveRuns                           | =               | =                     | =
 MoveRuns, after a new handler      | =               | =                     | =                     | =                     | PENDING               | =             | =             | =
 ReleaseRuns, without needs         | = | = | = | = | = | = | = | =
 FailUnmet, without needs           | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
+AdvanceParent, of no parent        | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND` | `RUN_NOT_FOUND`
+EndChildren, of no child           | = | = | = | = | = | = | = | =
+JoinHost                           | = | = | = | = | = | = | = | =
+HostsAbsent                        | = | = | = | = | = | = | = | =
+RemoveHost                         | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND` | `HOST_NOT_FOUND`
 RerunTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 SweepRuns, cancelling              | =               | CANCELLED             | cancelling            | =                     | CANCELLED             | =             | =             | =
 SweepRuns, retrying                | =               | =                     | =                     | =                     | =                     | =             | PENDING       | PENDING
@@ -521,6 +527,11 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "MoveRuns, after a new handler": move_after_edit,
     "ReleaseRuns, without needs": lambda m: c.ReleaseRuns((FIRST,), m.state.index, ()),
     "FailUnmet, without needs": lambda m: c.FailUnmet(FIRST, m.state.index, "why"),
+    "AdvanceParent, of no parent": lambda m: c.AdvanceParent(FIRST),
+    "EndChildren, of no child": lambda m: c.EndChildren((FIRST,), m.state.index, "why"),
+    "JoinHost": lambda m: c.JoinHost("a", ("default",), "", ()),
+    "HostsAbsent": lambda m: c.HostsAbsent((("default", "a"),), m.state.index, False),
+    "RemoveHost": lambda m: c.RemoveHost(m.request(), "a", ""),
     "RerunTimes, of a change that is over": lambda m: c.RerunTimes(1, NAME, 0, 1),
     "SweepRuns, cancelling": sweep(retry=False),
     "SweepRuns, retrying": sweep(retry=True),

@@ -101,7 +101,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an attempt that fails is not told",
-        runs._settle_run,
+        runs.settle,
         "elif state.subscriptions:",
         "elif False:",
         seeds(play_told, SEEDS),
@@ -180,7 +180,7 @@ MUTATIONS = (
         "True",
     ),
     Mutation(
-        "a job may come after itself", dependants._upstream_refusal, "after.job == name", "False"
+        "a job may come after itself", dependants._upstream_refusal, "upstream == name", "False"
     ),
     Mutation(
         "a checkpoint is saved under a stale token",

@@ -42,6 +42,8 @@ def definition(sim, name):
             max_attempts=choice((1, 1, 2, 3)), initial_backoff=timedelta(seconds=choice((0.1, 1)))
         ),
     )
+    if sim.rng.random() < 0.3:
+        job = _fanned_out(sim, job)
     if name == JOBS[0] or not job.schedules or sim.rng.random() < 0.6:
         return job
     upstream = sim.history.state and sim.history.state.job(JOBS[0])
@@ -53,6 +55,16 @@ def definition(sim, name):
         needs_timeout=timedelta(seconds=choice((2, 5))),
         overlap_policy=choice((OverlapPolicy.ALLOW, OverlapPolicy.QUEUE_ALL)),
     )
+
+
+def _fanned_out(sim, job):
+    choice = sim.rng.choice
+    job = replace(
+        job, start_deadline=None, max_parallel=choice((0, 1, 2)), tolerate=choice((0, 0, 1))
+    )
+    if sim.rng.random() < 0.5:
+        return replace(job, parts=choice((2, 3, ("x", "y"))))
+    return replace(job, each_host=True, max_concurrent_runs=0, host_wait=timedelta(seconds=2))
 
 
 def _some_runs(sim, job, *states):

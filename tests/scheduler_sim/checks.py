@@ -63,7 +63,7 @@ class ExecutedAsRecorded(Check):
         assert run.template.queue in start.worker.queues, f"{run.name} ran in another queue"
 
     def run_changed(self, run):
-        if run.state is RunState.SUCCEEDED:
+        if run.state is RunState.SUCCEEDED and not run.is_parent:
             key = run.name, run.last_token
             returned = self.history.results.get(key)
             assert run.result == returned, f"{run.name} has result {run.result}, not {returned}"
@@ -150,14 +150,18 @@ class HeldRunsWait(Check):
 
     def run_changed(self, run):
         state = self.history.state
-        if run.lease is None or run.lease.token != state.index:
+        if run.state is not RunState.LEASED or run.last_token != state.index:
             return
+        if run.origin.child is not None:
+            run = state.runs[run.origin.child.parent]
         pause = state.pauses.get(run.job)
         if pause and 0 < pause.hold_index < state.index:
             is_exempt = run.cause is Cause.TRIGGER and run.create_index >= pause.hold_index
             assert is_exempt, f"{run.name} was granted during a hold"
         active = [state.runs[name] for name in state.active.get(run.job, ())]
-        may_overlap = all(each.template.overlap is Overlap.ALLOW for each in active)
+        may_overlap = all(
+            each.template.overlap is Overlap.ALLOW or each.template.is_each_host for each in active
+        )
         assert may_overlap or len(active) == 1, f"{run.name} overlaps another run"
 
 
@@ -204,6 +208,67 @@ class NeedsAreMet(Check):
         assert max(self._met.values(), default=0) < 8, f"not released: {self._met}"
 
 
+class ChildrenMakeTheirParent(Check):
+    """Each child runs where it belongs, succeeds at most once, and ends before its parent."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._succeeded = {}  # end index by idempotency key
+
+    def started(self, start):
+        run, context = self.history.grants[start.run, start.token].run, start.context
+        assert not run.is_parent, f"parent {run.name} was given to a worker"
+        if (child := run.origin.child) is not None:
+            told = context.part, context.part_index, context.part_count, context.host
+            assert told == (run.part_name, run.part_index, child.count, child.host), told
+            assert child.host in ("", start.worker.host), f"{run.name} ran on another host"
+
+    def run_changed(self, run):
+        if run.origin.child is not None:
+            self._child_changed(run)
+        elif run.stage.family is not None and run.end_index == self.history.state.index:
+            self._parent_ended(run, run.stage.family)
+
+    def _child_changed(self, run):
+        state, key = self.history.state, idempotency_key(run)
+        assert self._succeeded.get(key, run.end_index) == run.end_index, f"{run.name} ran again"
+        if run.state is RunState.SUCCEEDED:
+            self._succeeded[key] = run.end_index
+        if run.lease is None or run.lease.token != state.index:
+            return
+        leased = [each for each in map(state.runs.get, state.leases) if each.job == run.job]
+        leased = [each for each in leased if each.origin.child is not None]
+        job = state.jobs[run.job]
+        if job.version < state.index:
+            most = job.template.max_parallel or len(leased)
+            assert len(leased) <= most, f"{run.name} exceeds max_parallel"
+        if host := run.origin.child.host:
+            here = [each for each in leased if each.origin.child.host == host]
+            may_overlap = all(each.template.overlap is Overlap.ALLOW for each in here)
+            assert may_overlap or len(here) == 1, f"{run.name} overlaps another run on its host"
+
+    def _parent_ended(self, run, family):
+        children = [
+            each
+            for each in self.history.state.runs.values()
+            if each.origin.child and each.origin.child.parent == run.name
+        ]
+        assert all(each.end_index for each in children), f"{run.name} ended before a child"
+        succeeded = sum(each.state is RunState.SUCCEEDED for each in children)
+        assert succeeded == family.succeeded, f"{run.name} miscounts its children"
+        if run.state is RunState.SUCCEEDED:
+            needed = max(1, family.count - run.template.fan_out.tolerate)
+            assert succeeded >= needed, f"{run.name} succeeded with {succeeded} children"
+
+    def awaited(self):
+        state = self.history.state
+        return [
+            f"{run.name} has outlived its last child"
+            for run in map(state.runs.get, state.families.started)
+            if not run.stage.family.unfinished
+        ]
+
+
 class TimersEnd(Check):
     """Every pause with an end ends, and every finish deadline is raised or met."""
 
@@ -239,7 +304,9 @@ class EveryRunEnds(Check):
 
     def awaited(self):
         state = self.history.state
-        runs = (state.runs[name] for name in (*state.leases, *state.waiting))
+        runs = (
+            state.runs[name] for name in (*state.leases, *state.waiting, *state.families.started)
+        )
         return [f"{run.name} is {run.state}" for run in runs if run.create_index <= self._index]
 
 
@@ -309,6 +376,7 @@ CHECKS = (
     TokensRise,
     LaterRunsWait,
     HeldRunsWait,
+    ChildrenMakeTheirParent,
     NeedsAreMet,
     TimersEnd,
     NoAlarm,

@@ -20,13 +20,14 @@ class WorkerProcess:
     def __init__(self, sim, queues):
         self.id = f"w{sim.number()}"
         self.queues = queues
+        self.host = "-".join(queues)  # the process that replaces it has the same
         self.dead = False
         self.session = None
         self.session_loop, self.handler_loop = Loop(sim), Loop(sim)
         self.endpoint = Endpoint(sim, self.session_loop)
         self._sim = sim
         slots = sim.rng.choice((2, 4, 16))
-        self.worker = Worker(queues=queues, slots=slots, worker_id=self.id)
+        self.worker = Worker(queues=queues, slots=slots, worker_id=self.id, host=self.host)
         for name in HANDLERS:
             self.worker.add_handler(name, self._handler(name), raw=True)
         self.handler_loop.call_soon(self._open)

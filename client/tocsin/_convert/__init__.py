@@ -41,7 +41,7 @@ from tocsin._convert.run import (
     from_run,
     optional_event,
 )
-from tocsin._convert.worker import from_worker
+from tocsin._convert.worker import from_host, from_worker
 
 __all__ = [
     "definition_of",
@@ -53,6 +53,7 @@ __all__ = [
     "from_changes",
     "from_explanation",
     "from_fence",
+    "from_host",
     "from_item_results",
     "from_item_status",
     "from_job",

@@ -65,6 +65,7 @@ _COMMON = (
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
     *("needs", "needs_timeout"),
+    *("max_parallel", "tolerate", "host_wait"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -86,6 +87,8 @@ def definition_of(job: Job) -> bytes:
         or job.exclusions
         or job.notify
         or job.params
+        or job.parts != 0
+        or job.each_host
         or job.retry_policy
         or job.payload_hidden
     ):
@@ -115,6 +118,13 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         message.notify.after_failures = job.notify.after_failures
         if job.notify.summary is not None:
             message.notify.summary.CopyFrom(wire_duration(job.notify.summary))
+    if not isinstance(job.parts, int):
+        message.parts.CopyFrom(job_pb2.Parts(names=job.parts))
+    elif job.parts:
+        message.parts.count = job.parts
+    if job.each_host:
+        labels = {} if job.each_host is True else job.each_host
+        message.each_host.CopyFrom(job_pb2.HostSelector(labels=labels))
     if job.retry_policy is not None:
         message.retry_policy.CopyFrom(_to_retry_policy(job.retry_policy))
 
@@ -217,6 +227,11 @@ def from_job(message: job_pb2.Job) -> Job:
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
         params=tuple(map(from_param, message.params)),
+        parts=tuple(message.parts.names) or message.parts.count,
+        each_host=dict(message.each_host.labels) or message.HasField("each_host"),
+        max_parallel=message.max_parallel,
+        tolerate=message.tolerate,
+        host_wait=optional_duration(message, "host_wait") or None,
         held=message.held,
         resume_time=optional_time(message, "resume_time"),
         held_run_count=message.held_run_count,

@@ -13,9 +13,11 @@ from tocsin.types import (
     AttemptDetails,
     AttemptError,
     AttemptOutcome,
+    Children,
     Event,
     EventKind,
     ItemResult,
+    Part,
     ProcessExit,
     Run,
     RunCause,
@@ -61,6 +63,23 @@ def from_run(message: run_pb2.Run) -> Run:
         awaits_needs=message.awaits_needs,
         uncounted_drains_left=message.uncounted_drains_left,
         start_deadline_time=optional_time(message, "start_deadline_time"),
+        parent=message.parent,
+        part=_from_part(message.part) if message.parent else None,
+        host=message.host,
+        children=_from_children(message.children) if message.HasField("children") else None,
+    )
+
+
+def _from_part(part: run_pb2.Part) -> Part:
+    return Part(name=part.name, index=part.index, count=part.count)
+
+
+def _from_children(children: run_pb2.Children) -> Children:
+    return Children(
+        count=children.count,
+        succeeded_count=children.succeeded_count,
+        failed_count=children.failed_count,
+        cancelled_count=children.cancelled_count,
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin._convert.common import optional_time
-from tocsin.types import WorkerInfo
+from tocsin.types import Host, WorkerInfo
 from tocsin.v1 import worker_pb2
 
 
@@ -20,4 +20,17 @@ def from_worker(message: worker_pb2.Worker) -> WorkerInfo:
         sdk=message.sdk,
         labels=dict(message.labels),
         lost=message.lost,
+        host=message.host,
+    )
+
+
+def from_host(message: worker_pb2.Host) -> Host:
+    return Host(
+        name=message.name,
+        queue=message.queue,
+        labels=dict(message.labels),
+        principal=message.principal,
+        join_time=optional_time(message, "join_time"),
+        connected=message.connected,
+        absent_since_time=optional_time(message, "absent_since_time"),
     )

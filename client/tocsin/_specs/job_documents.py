@@ -35,7 +35,7 @@ from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
 from tocsin._specs.job_fields import FIELDS, SCHEDULE_FIELDS, Field
 from tocsin._specs.job_guesses import GUESSES
 from tocsin._specs.relative_times import RelativeTime
-from tocsin._specs.values import Options, Pairs
+from tocsin._specs.values import Compound, Options, Pairs
 from tocsin.types import Job, Need
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
@@ -447,6 +447,8 @@ def _parsed(field: Field, value: Any) -> Any:
             )
         return found
 
+    if isinstance(field.kind, Compound):
+        return field.kind.parse(value)
     if isinstance(field.kind, Pairs):
         if not isinstance(value, dict):
             raise SpecError(f"got {shown(value)}, expected names and values")

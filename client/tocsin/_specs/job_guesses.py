@@ -22,6 +22,8 @@ _KEYS = {
     "params": "parameters inputs",
     "labels": "tags owner",
     "max_concurrent": "concurrency parallelism max_instances max_active_runs",
+    "parts": "shards partitions completions",
+    "each_host": "on hosts nodes",
     "overlap": "concurrency_policy",
     "misfire": "catchup",
     "exclude": "calendar calendars holidays",

@@ -26,7 +26,11 @@ _BUILT_IN: Mapping[str, tuple[str, Any]] = {
     http_payload.HANDLER: ("url", http_payload.HttpPayload),
 }
 _PAYLOAD_KEYS = {"kill_grace": "kill_grace_s", "request_timeout": "timeout_s"}
-_CLEARED_WITH = {"exclude": "on_excluded", "concurrency_key": "max_per_key"}
+_CLEARED_WITH = {
+    "each_host": "host_wait",
+    "exclude": "on_excluded",
+    "concurrency_key": "max_per_key",
+}
 
 
 class Patch:

@@ -42,6 +42,19 @@ class Options(Text):
 
 
 @dataclass(frozen=True)
+class Compound(Text):
+    """A value that a job file may also write as a list or a mapping, which `parse` then gets.
+
+    Attributes:
+        alone: the value of its option if none follows.
+    """
+
+    parse: Callable[[Any], Any] = str
+    write: Callable[[Any], Any] = str
+    alone: str = ""
+
+
+@dataclass(frozen=True)
 class Number:
     """A number within inclusive bounds."""
 
@@ -144,6 +157,37 @@ def _write_need(need: Need) -> str:
 
 
 NEED = Options("JOB[:OPTION=VALUE,...]", _parse_need, _write_need)
+
+
+def _parse_parts(value: Any) -> int | tuple[str, ...]:
+    if isinstance(value, str) and value.lstrip("-").isdecimal():
+        return int(Number(1, 10_000).parse(value))
+    names = [name.strip() for name in value.split(",")] if isinstance(value, str) else value
+    if not (isinstance(names, list) and names and all(isinstance(n, str) and n for n in names)):
+        raise SpecError("expected a number, or names such as eu,us")
+    return tuple(names)
+
+
+def _write_parts(parts: int | tuple[str, ...]) -> int | list[str] | None:
+    return (parts or None) if isinstance(parts, int) else list(parts)
+
+
+def _parse_hosts(value: Any) -> bool | dict[str, str]:
+    if isinstance(value, str):
+        if value.casefold() in ("true", "false"):
+            return value.casefold() == "true"
+        value = dict(item.strip().partition("=")[::2] for item in value.split(","))
+    if not (isinstance(value, dict) and all(isinstance(v, str) and v for v in value.values())):
+        raise SpecError("expected true, or labels such as role=web,zone=eu")
+    return value or True
+
+
+def _write_hosts(hosts: bool | Mapping[str, str]) -> bool | dict[str, str] | None:
+    return (hosts or None) if isinstance(hosts, bool) else dict(sorted(hosts.items()))
+
+
+PARTS = Compound("N|NAME,...", _parse_parts, _write_parts)
+HOSTS = Compound("[KEY=VALUE,...]", _parse_hosts, _write_hosts, alone="true")
 AFTER = Text("JOB[:CONDITION]", _parse_after, _write_after)
 DURATION = Text("DURATION", parse_duration, shown_duration)
 INSTANT = Text("TIME", parse_time, shown_instant)

@@ -45,6 +45,7 @@ _COMMANDS = {
     "queue": ("tocsin.cli.queue", "Limit and pause queues; show their demand for workers."),
     "namespace": ("tocsin.cli.queue", "Limit and pause namespaces; show their usage."),
     "worker": ("tocsin.cli.worker", "Start, list and drain workers."),
+    "host": ("tocsin.cli.host", "List and remove the hosts of each_host jobs."),
     "fence": ("tocsin.cli.fence", "Guard external resources with fencing tokens."),
     "crontab": ("tocsin.cli.crontab", "Import crontabs as jobs."),
     "import": ("tocsin.cli.importing", "Write job files from another scheduler's jobs."),

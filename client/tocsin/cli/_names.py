@@ -18,9 +18,10 @@ from tocsin.errors import ApiError, NotAllowed, NotFound
 
 if TYPE_CHECKING:
     from tocsin.client import Client
+    from tocsin.types import Run
 
 _JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
-_RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z(~.+)?|(manual|after|event)-.+")
+_RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z([~@].+)?|(manual|after|event)-.+")
 
 
 def may_be_job(name: str) -> bool:
@@ -53,6 +54,17 @@ def resolve_run(client: Client, name: str, *, stale: bool = False) -> str:
         reason="RUN_NOT_FOUND",
         hint=f"start one with tocsin job trigger {job}",
     )
+
+
+def refuse_parent(run: Run) -> Run:
+    """The run, unless it is a parent, which has no output or log of its own."""
+    if run.children is not None:
+        raise NotFound(
+            f"{run.name} has no output of its own; each of its parts or hosts has one",
+            reason="RUN_NOT_FOUND",
+            hint=f"list them with tocsin run list --parent {run.name}",
+        )
+    return run
 
 
 def is_job(name: str) -> bool:

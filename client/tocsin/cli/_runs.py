@@ -70,6 +70,7 @@ def print_run(run: Run) -> None:
             *([("why", run.state_reason)] if run.state_reason else []),
             ("cause", run.cause),
             *([("upstream", run.upstream)] if run.upstream else []),
+            *_family_fields(run),
             *_event_fields(run),
             ("nominal time", shown_instant(run.nominal_time)),
             ("due time", shown_instant(run.due_time, milliseconds=True)),
@@ -98,6 +99,19 @@ def print_run(run: Run) -> None:
     )
     if run.attempts:
         print_attempts(run.attempts)
+
+
+def _family_fields(run: Run) -> list[tuple[str, str]]:
+    if run.part is not None:
+        place = f"{run.part.name} ({run.part.index + 1} of {run.part.count})"
+        return [("parent", run.parent), ("host" if run.host else "part", place)]
+    if (found := run.children) is None or not found.count:
+        return []
+    counts = (
+        f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
+        f"{found.cancelled_count} cancelled"
+    )
+    return [("children", f"{counts}; see tocsin run list --parent {run.name}")]
 
 
 def print_attempts(attempts: Sequence[Attempt]) -> None:

@@ -12,7 +12,7 @@ import click
 
 from tocsin.cli import _complete
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings
+from tocsin.cli._options import Settings, labels_callback
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
@@ -28,6 +28,27 @@ destinations_dir_option = click.option(
     metavar="DIR",
     help="Read the Apprise URLs of chat and e-mail destinations from DIR/NAMESPACE/NAME.",
 )
+
+
+def host_options(command: _F) -> _F:
+    """Adds --host and --label."""
+    host = click.option(
+        "--host",
+        metavar="NAME",
+        callback=encodable,
+        help="Join the roster under this name, and run each_host jobs.",
+    )
+    labels = click.option(
+        "--label",
+        "labels",
+        multiple=True,
+        metavar="KEY=VALUE",
+        callback=lambda context, option, value: labels_callback(
+            context, option, encodable(context, option, value)
+        ),
+        help="Label by which each_host jobs select this host.  [repeatable]",
+    )
+    return host(labels(command))
 
 
 def worker_options(default_queue: str, slots_help: str) -> Callable[[_F], _F]:

@@ -61,13 +61,17 @@ def logs(settings: Settings, /, *, name: str, follow: bool, attempt: int | None)
 def _run_name(client: Client, name: str, follow: bool) -> str:
     if not _names.is_job(name):
         try:
-            return client.get_run(name).name
+            found = client.get_run(name)
         except (NotFound, InvalidArgument, NotAllowed):
             # Two parts can also be a namespace and a job.
             if name.count("/") != 1 or not _JOB_PART.fullmatch(name.partition("/")[2]):
                 raise
+        else:
+            return _names.refuse_parent(found).name
     job, chosen = _names.parent_of(name), ""
     for run in client.list_runs(job):
+        if not chosen:
+            _names.refuse_parent(run)
         is_over = run.end_time is not None
         if (run.attempts and not (is_over and chosen)) or (follow and not is_over):
             chosen = run.name

@@ -21,6 +21,7 @@ from tocsin.cli._names import (
     is_job,
     may_be_job,
     parent_of,
+    refuse_parent,
     resolve_run,
     suggesting_namespace,
 )
@@ -80,6 +81,12 @@ run.add_command(export)
 @click.option(
     "--queue", metavar="NAME", shell_complete=_complete.queues, help="Only runs in this queue."
 )
+@click.option(
+    "--parent",
+    "parent_run",
+    metavar="RUN",
+    help="List the parts or hosts of this run, or of a job's newest run.",
+)
 @filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
 @stale_option
 @click.option(
@@ -99,6 +106,7 @@ def list_(
     state: str | None,
     cause: str | None,
     queue: str | None,
+    parent_run: str | None,
     filter_: str,
     stale: bool,
     limit: int,
@@ -118,6 +126,9 @@ def list_(
     ).strip()
     with settings.client() as client:
         parent = parent_of(job)
+        if parent_run is not None:
+            run = client.get_run(resolve_run(client, parent_run, stale=stale), stale_ok=stale)
+            parent, wanted = parent or run.job, f"parent={run.name} {wanted}".strip()
         with suggesting_namespace(client, parent, stale=stale):
             found = client.list_runs(parent=parent, filter=wanted, stale_ok=stale)
             runs = list(islice(found, limit + 1) if limit else found)
@@ -135,7 +146,11 @@ def list_(
             Column("RUN", lambda run: run.name),
             Column("FOR", lambda run: shown_instant(run.nominal_time), wide=not inherits),
             Column("STATE", lambda run: run.state),
-            Column("ATTEMPTS", lambda run: f"{run.attempt_count}/{run.max_attempts}", right=True),
+            Column(
+                "ATTEMPTS",
+                lambda run: "-" if run.children else f"{run.attempt_count}/{run.max_attempts}",
+                right=True,
+            ),
             Column(
                 "COVERS",
                 lambda run: _output.lower_bound(run.covers_count) if run.covers_count else "-",
@@ -199,6 +214,7 @@ def output_(settings: Settings, /, *, name: str, stale: bool) -> None:
     """
     with settings.client() as client:
         found = client.get_run(resolve_run(client, name, stale=stale), stale_ok=stale)
+        refuse_parent(found)
         if (
             found.attempts
             and not found.result

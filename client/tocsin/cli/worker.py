@@ -24,6 +24,7 @@ from tocsin.cli._values import DURATION
 from tocsin.cli._worker_options import (
     check_target,
     encodable,
+    host_options,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -32,8 +33,8 @@ from tocsin.cli.worker_celery import celery
 from tocsin.cli.worker_http import http_, notify
 from tocsin.cli.worker_kubernetes import kubernetes
 from tocsin.cli.worker_run import run as run_python
-from tocsin.errors import ApiError, Unavailable
-from tocsin.types import WorkerInfo
+from tocsin.errors import ApiError, InvalidArgument, Unavailable
+from tocsin.types import Run, WorkerInfo
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -61,6 +62,7 @@ def worker() -> None:
 
 @worker.command(short_help="Run the commands of shell jobs on this machine.")
 @worker_options("default", "Maximum concurrent commands.")
+@host_options
 @click.option(
     "--pass-env",
     multiple=True,
@@ -136,6 +138,7 @@ def list_(settings: Settings) -> None:
             Column("HANDLERS", lambda worker: ",".join(worker.handlers)),
             Column("LAST HEARTBEAT", lambda worker: shown_instant(worker.last_heartbeat_time)),
             Column("STATE", _state),
+            Column("HOST", lambda worker: worker.host, wide=True),
             Column("SDK", lambda worker: worker.sdk, wide=True),
             Column("INSTANCE", lambda worker: worker.instance_id, wide=True),
         ],
@@ -242,7 +245,7 @@ def _last_attempts(client: Client, workers: Sequence[str]) -> list[str]:
         return [
             f"{run.name} is on its last attempt ({run.attempt_count} of {run.max_attempts}) on "
             f"{run.attempts[-1].worker_id}, and fails if the deadline stops it"
-            for run in client.list_runs(filter="state=LEASED")
+            for run in _leased_runs(client)
             if run.attempts
             and run.attempts[-1].worker_id in workers
             and run.attempt_count >= run.max_attempts
@@ -284,3 +287,10 @@ def _state(worker: WorkerInfo) -> str:
     if worker.lost:
         return "lost"
     return "draining" if worker.draining else "working"
+
+
+def _leased_runs(client: Client) -> list[Run]:
+    try:
+        return list(client.list_runs(filter="state=LEASED child=any"))
+    except InvalidArgument:  # a leader before 0.3.0
+        return list(client.list_runs(filter="state=LEASED"))

@@ -19,6 +19,7 @@ from tocsin.cli._options import (
 from tocsin.cli._worker_options import (
     check_target,
     destinations_dir_option,
+    host_options,
     secrets_dir_option,
     start_logging,
     worker_options,
@@ -90,6 +91,7 @@ def _network_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.command("http", short_help="Send the requests of HTTP jobs.")
 @worker_options("default", "Maximum concurrent requests.")
+@host_options
 @secrets_dir_option
 @_network_options
 @cluster_options
@@ -110,6 +112,7 @@ def http_(settings: Settings, /, **options: Any) -> None:
     from tocsin.workers.http import create_http_worker  # noqa: PLC0415 - needs grpc
 
     arguments = _worker_arguments(settings, options)
+    arguments.update(host=options["host"], labels=options["labels"])
     start_logging()
     check_target(settings)
     create_http_worker(settings.target, **arguments).run()

@@ -13,7 +13,7 @@ from tocsin.cli import _complete
 from tocsin.cli._grants import grant
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, config_option, endpoint_option, pass_settings
-from tocsin.cli._worker_options import encodable, secrets_dir_option
+from tocsin.cli._worker_options import encodable, host_options, secrets_dir_option
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -54,6 +54,7 @@ def _memory_limit(context: click.Context, option: click.Parameter, value: str | 
     callback=_memory_limit,
     help="Drain and exit when the process uses more memory than this, such as 512MiB.",
 )
+@host_options
 @secrets_dir_option
 @click.option(
     "--reload",
@@ -90,7 +91,7 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
     worker = _load(reference)
     given = options | {"endpoints": settings.target, "credentials": settings.credentials}
     for name, value in given.items():
-        if value not in (None, ()):
+        if value not in (None, (), {}):
             setattr(worker, name, value)
     _check(worker, reference)
     if for_dev:

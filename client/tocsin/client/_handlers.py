@@ -68,6 +68,11 @@ class JobFields(TypedDict, total=False):
     pause_after_failures: int
     start_paused: bool
     params: Sequence[Param]
+    parts: int | Sequence[str]
+    each_host: bool | Mapping[str, str]
+    max_parallel: int
+    tolerate: int
+    host_wait: timedelta | None
     start_deadline: timedelta | None
     max_concurrent_runs: int
     concurrency_key: str

@@ -55,6 +55,8 @@ def _is_newer(job: Job) -> bool:
         return True
     if job.needs or job.keep_runs or job.uncounted_drains:
         return True
+    if job.parts != 0 or job.each_host:
+        return True
     return bool(job.start_paused or job.finish_within or job.pause_after_failures)
 
 

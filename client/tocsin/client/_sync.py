@@ -229,6 +229,8 @@ class Client:
 
     # Workers
     list_workers = _blocking(AsyncClient.list_workers)
+    list_hosts = _blocking(AsyncClient.list_hosts)
+    remove_host = _blocking(AsyncClient.remove_host)
     drain_worker = _blocking(AsyncClient.drain_worker)
 
     # Cluster

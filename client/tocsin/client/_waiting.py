@@ -119,11 +119,12 @@ class _JobWait:
         return bool(self._waited) and time.monotonic() - self._confirmed_at > STALE_AFTER_S
 
     async def _watch(self) -> None:
+        wanted = "child=any" if any(self._known[name].parent for name in self._waited) else ""
         while self._waited:
             revision = min(self._known[name].revision for name in self._waited)
             try:
                 async with contextlib.aclosing(
-                    self._source._watch(self._job, "", revision)
+                    self._source._watch(self._job, wanted, revision)
                 ) as frames:
                     async with self._source._pool.openings():
                         self._receive(await anext(frames))

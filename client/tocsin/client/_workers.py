@@ -8,12 +8,12 @@ from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.errors import NotFound
-from tocsin.types import WorkerInfo
+from tocsin.types import Host, WorkerInfo
 from tocsin.v1 import worker_pb2
 
 
 class WorkerCalls(ServiceCalls):
-    """Listing and draining workers."""
+    """Listing and draining workers, and the roster of hosts."""
 
     async def list_workers(self, *, with_lost: bool = False) -> list[WorkerInfo]:
         """Returns the workers that are connected to the leader, sorted by ID.
@@ -35,6 +35,38 @@ class WorkerCalls(ServiceCalls):
             if not page.next_page_token:
                 return workers
             request.page_token = page.next_page_token
+
+    async def list_hosts(self, queue: str = "") -> list[Host]:
+        """Returns the roster of one queue or of all, sorted by name. It includes absent hosts.
+
+        Example:
+            >>> client.list_hosts()
+            []
+        """
+        hosts: list[Host] = []
+        request = worker_pb2.ListHostsRequest(queue=queue, page_size=PAGE_SIZE)
+        while True:
+            page = await self._pool.call(
+                lambda s: s.workers.ListHosts, request, within=self.timeout
+            )
+            hosts.extend(map(_convert.from_host, page.hosts))
+            if not page.next_page_token:
+                return hosts
+            request.page_token = page.next_page_token
+
+    async def remove_host(
+        self, name: str, queue: str = "", *, request_id: str | None = None
+    ) -> None:
+        """Removes a host from the roster of one queue or of all. Runs that wait for it fail.
+
+        Raises:
+            NotFound: It is not in the roster.
+            ApiError: One of its workers is still connected (HOST_CONNECTED).
+        """
+        request = worker_pb2.RemoveHostRequest(
+            name=name, queue=queue, request_id=request_id or new_request_id()
+        )
+        await self._pool.call(lambda s: s.workers.RemoveHost, request, within=self.timeout)
 
     async def drain_worker(
         self,

@@ -83,6 +83,8 @@ class _RunCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RunCause.Val
     """A backfill created it. See `JobService.BackfillJob`."""
     RUN_CAUSE_EVENT: _RunCause.ValueType  # 20
     """An event matched its subscription. See `Job.notify`."""
+    RUN_CAUSE_CHILD: _RunCause.ValueType  # 30
+    """It is one part or host of its `parent`."""
 
 class RunCause(_RunCause, metaclass=_RunCauseEnumTypeWrapper):
     """Why a run was created."""
@@ -100,6 +102,8 @@ RUN_CAUSE_BACKFILL: RunCause.ValueType  # 11
 """A backfill created it. See `JobService.BackfillJob`."""
 RUN_CAUSE_EVENT: RunCause.ValueType  # 20
 """An event matched its subscription. See `Job.notify`."""
+RUN_CAUSE_CHILD: RunCause.ValueType  # 30
+"""It is one part or host of its `parent`."""
 Global___RunCause: _TypeAlias = RunCause  # noqa: Y015
 
 class _EventKind:
@@ -351,6 +355,10 @@ class Run(_message.Message):
     START_DEADLINE_TIME_FIELD_NUMBER: _builtins.int
     OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     UNCOUNTED_DRAINS_LEFT_FIELD_NUMBER: _builtins.int
+    PARENT_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    CHILDREN_FIELD_NUMBER: _builtins.int
     AWAITS_NEEDS_FIELD_NUMBER: _builtins.int
     PARAMS_FIELD_NUMBER: _builtins.int
     PAYLOAD_FIELD_NUMBER: _builtins.int
@@ -405,6 +413,10 @@ class Run(_message.Message):
     """
     uncounted_drains_left: _builtins.int
     """How many more attempts a drain may stop without counting. See `Job.uncounted_drains`."""
+    parent: _builtins.str
+    """For a child, the name of its parent. Its own name is that, `@` and the name of its part."""
+    host: _builtins.str
+    """For a child of an `each_host` job, its host."""
     awaits_needs: _builtins.bool
     """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
     payload: _builtins.bytes
@@ -456,6 +468,16 @@ class Run(_message.Message):
         """
 
     @_builtins.property
+    def part(self) -> Global___Part:
+        """For a child, which one it is."""
+
+    @_builtins.property
+    def children(self) -> Global___Children:
+        """Set for a parent. It has no attempts, and is LEASED while its children are under way. List them
+        with the filter `parent=NAME`.
+        """
+
+    @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The final values of its job's parameters, as text. Empty for a caller who is only a viewer."""
 
@@ -493,17 +515,85 @@ class Run(_message.Message):
         start_deadline_time: _timestamp_pb2.Timestamp | None = ...,
         output_dropped: _builtins.bool = ...,
         uncounted_drains_left: _builtins.int = ...,
+        parent: _builtins.str = ...,
+        part: Global___Part | None = ...,
+        host: _builtins.str = ...,
+        children: Global___Children | None = ...,
         awaits_needs: _builtins.bool = ...,
         params: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         payload: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "params", b"params", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "result", b"result", "revision", b"revision", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Run: _TypeAlias = Run  # noqa: Y015
+
+@_typing.final
+class Part(_message.Message):
+    """One child's place among the children of its parent. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The name of the part or host. For numbered parts, the index."""
+    index: _builtins.int
+    """From 0."""
+    count: _builtins.int
+    """The number of children."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        index: _builtins.int = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "index", b"index", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Part: _TypeAlias = Part  # noqa: Y015
+
+@_typing.final
+class Children(_message.Message):
+    """How a parent's children have ended so far. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: _builtins.int
+    SUCCEEDED_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_COUNT_FIELD_NUMBER: _builtins.int
+    CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    """The number of children. 0 for an `each_host` run that has not started."""
+    succeeded_count: _builtins.int
+    """Those that have succeeded, also before a retry."""
+    failed_count: _builtins.int
+    """Those that have failed."""
+    cancelled_count: _builtins.int
+    """Those that were cancelled, or skipped by the overlap policy."""
+    def __init__(
+        self,
+        *,
+        count: _builtins.int = ...,
+        succeeded_count: _builtins.int = ...,
+        failed_count: _builtins.int = ...,
+        cancelled_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "count", b"count", "failed_count", b"failed_count", "succeeded_count", b"succeeded_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Children: _TypeAlias = Children  # noqa: Y015
 
 @_typing.final
 class Attempt(_message.Message):

@@ -290,6 +290,7 @@ class Hello(_message.Message):
     READS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     FORGOTTEN_TOKEN_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -315,6 +316,10 @@ class Hello(_message.Message):
     forgotten_token: _builtins.int
     """The highest token of an attempt that this process started, lost, and may have left out of `held`.
     A lease that `held` omits is released without using an attempt only if its token is higher.
+    """
+    host: _builtins.str
+    """Joins the roster of each of at most 16 queues under this name, with `labels`. 1 to 128 characters
+    from `[A-Za-z0-9._-]`. The session fails with HOST_TAKEN if another principal has the name.
     """
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -355,10 +360,11 @@ class Hello(_message.Message):
         reads_confirmations: _builtins.bool = ...,
         forgotten_token: _builtins.int = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
+        host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -550,6 +556,9 @@ class Assignments(_message.Message):
         TRACEPARENT_FIELD_NUMBER: _builtins.int
         TRACESTATE_FIELD_NUMBER: _builtins.int
         PARAMS_FIELD_NUMBER: _builtins.int
+        PART_COUNT_FIELD_NUMBER: _builtins.int
+        PART_INDEX_FIELD_NUMBER: _builtins.int
+        HOST_FIELD_NUMBER: _builtins.int
         handler: _builtins.str
         """The name of the code to run."""
         queue: _builtins.str
@@ -576,6 +585,14 @@ class Assignments(_message.Message):
         """Accompanies `traceparent`."""
         params: _builtins.str
         """The run's parameters as a JSON object, or empty. Needs the feature `params`."""
+        part_count: _builtins.int
+        """For a child, the number of its parent's children; otherwise 0. The name of its part follows the
+        `@` in the run's name. Needs the feature `fan-out`.
+        """
+        part_index: _builtins.int
+        """For a child, its index, from 0."""
+        host: _builtins.str
+        """For a child of an `each_host` job, its host."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -635,10 +652,13 @@ class Assignments(_message.Message):
             traceparent: _builtins.str = ...,
             tracestate: _builtins.str = ...,
             params: _builtins.str = ...,
+            part_count: _builtins.int = ...,
+            part_index: _builtins.int = ...,
+            host: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "lease", b"lease", "lease_duration", b"lease_duration", "nominal_time", b"nominal_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "params", b"params", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout", b"attempt_timeout", "checkpoint", b"checkpoint", "content_type", b"content_type", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "due_time", b"due_time", "event", b"event", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "lease", b"lease", "lease_duration", b"lease_duration", "max_attempts", b"max_attempts", "nominal_time", b"nominal_time", "params", b"params", "part_count", b"part_count", "part_index", b"part_index", "payload", b"payload", "queue", b"queue", "traceparent", b"traceparent", "tracestate", b"tracestate", "upstream_run", b"upstream_run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -659,6 +679,7 @@ class Assignments(_message.Message):
         DUE_TIME_INDEXES_FIELD_NUMBER: _builtins.int
         DISTINCT_ATTEMPT_TIMEOUT_FIELD_NUMBER: _builtins.int
         DISTINCT_DUE_TIME_FIELD_NUMBER: _builtins.int
+        PART_INDEXES_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def common(self) -> Global___Assignments.Item:
             """The shared fields: an item without a run name, payload or idempotency key."""
@@ -705,6 +726,10 @@ class Assignments(_message.Message):
         def distinct_due_time(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
             """The distinct values that `due_time_indexes` refers to; not a column."""
 
+        @_builtins.property
+        def part_indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Replaces `part_index`. Sent for every group of children, even without `reads_columns`."""
+
         def __init__(
             self,
             *,
@@ -719,10 +744,11 @@ class Assignments(_message.Message):
             due_time_indexes: _abc.Iterable[_builtins.int] | None = ...,
             distinct_attempt_timeout: _abc.Iterable[_duration_pb2.Duration] | None = ...,
             distinct_due_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
+            part_indexes: _abc.Iterable[_builtins.int] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["common", b"common"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_indexes", b"attempt_timeout_indexes", "common", b"common", "distinct_attempt_timeout", b"distinct_attempt_timeout", "distinct_due_time", b"distinct_due_time", "due_time_indexes", b"due_time_indexes", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_indexes", b"attempt_timeout_indexes", "common", b"common", "distinct_attempt_timeout", b"distinct_attempt_timeout", "distinct_due_time", b"distinct_due_time", "due_time_indexes", b"due_time_indexes", "handlers", b"handlers", "job_uids", b"job_uids", "max_attempts", b"max_attempts", "part_indexes", b"part_indexes", "payloads", b"payloads", "queues", b"queues", "runs", b"runs"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1306,6 +1332,7 @@ class Worker(_message.Message):
     SDK_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Its display name, which several processes can share."""
     instance_id: _builtins.str
@@ -1320,6 +1347,8 @@ class Worker(_message.Message):
     """The name and version of its library."""
     lost: _builtins.bool
     """It is disconnected but still holds leases. Its queues, handlers and other details are unknown."""
+    host: _builtins.str
+    """The host name in its Hello, or empty."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues that it takes runs from."""
@@ -1350,14 +1379,184 @@ class Worker(_message.Message):
         sdk: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         lost: _builtins.bool = ...,
+        host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat_time", b"last_heartbeat_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Worker: _TypeAlias = Worker  # noqa: Y015
+
+@_typing.final
+class Host(_message.Message):
+    """A host in the roster of one queue."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    NAME_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    JOIN_TIME_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    ABSENT_SINCE_TIME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The name that its workers give."""
+    queue: _builtins.str
+    """The queue. A host that serves several is listed once for each."""
+    principal: _builtins.str
+    """The only principal that may use the name in this queue. Empty without `auth:`."""
+    connected: _builtins.bool
+    """One of its workers is connected."""
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The labels of the worker that connected last."""
+
+    @_builtins.property
+    def join_time(self) -> _timestamp_pb2.Timestamp:
+        """When it first joined. It gets no earlier occurrences."""
+
+    @_builtins.property
+    def absent_since_time(self) -> _timestamp_pb2.Timestamp:
+        """When the leader found it absent. It leaves the roster `scheduler.host_absence` later."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        queue: _builtins.str = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        principal: _builtins.str = ...,
+        join_time: _timestamp_pb2.Timestamp | None = ...,
+        connected: _builtins.bool = ...,
+        absent_since_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["absent_since_time", b"absent_since_time", "join_time", b"join_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_since_time", b"absent_since_time", "connected", b"connected", "join_time", b"join_time", "labels", b"labels", "name", b"name", "principal", b"principal", "queue", b"queue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Host: _TypeAlias = Host  # noqa: Y015
+
+@_typing.final
+class ListHostsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
+    """Only this queue. Default: every queue that the caller may see."""
+    page_size: _builtins.int
+    """Maximum results per page, 1 to 1,000. Default: 1,000."""
+    page_token: _builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    def __init__(
+        self,
+        *,
+        queue: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "queue", b"queue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListHostsRequest: _TypeAlias = ListHostsRequest  # noqa: Y015
+
+@_typing.final
+class ListHostsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOSTS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """Send as `page_token` to get the next page. Empty on the last page."""
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Host]:
+        """Sorted by name and queue."""
+
+    def __init__(
+        self,
+        *,
+        hosts: _abc.Iterable[Global___Host] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListHostsResponse: _TypeAlias = ListHostsResponse  # noqa: Y015
+
+@_typing.final
+class RemoveHostRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The host's name."""
+    queue: _builtins.str
+    """Only from this queue. Default: from every queue."""
+    request_id: _builtins.str
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. Use the same ID for retries."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        queue: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "queue", b"queue", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveHostRequest: _TypeAlias = RemoveHostRequest  # noqa: Y015
+
+@_typing.final
+class RemoveHostResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveHostResponse: _TypeAlias = RemoveHostResponse  # noqa: Y015
 
 @_typing.final
 class ListWorkersRequest(_message.Message):

@@ -50,6 +50,16 @@ class WorkerServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_worker__pb2.DrainWorkerRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_worker__pb2.DrainWorkerResponse.FromString,
                 _registered_method=True)
+        self.ListHosts = channel.unary_unary(
+                '/tocsin.v1.WorkerService/ListHosts',
+                request_serializer=tocsin_dot_v1_dot_worker__pb2.ListHostsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_worker__pb2.ListHostsResponse.FromString,
+                _registered_method=True)
+        self.RemoveHost = channel.unary_unary(
+                '/tocsin.v1.WorkerService/RemoveHost',
+                request_serializer=tocsin_dot_v1_dot_worker__pb2.RemoveHostRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_worker__pb2.RemoveHostResponse.FromString,
+                _registered_method=True)
 
 
 class WorkerServiceServicer(object):
@@ -79,6 +89,21 @@ class WorkerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListHosts(self, request, context):
+        """Lists the roster: the hosts on which `each_host` jobs run, whether or not they are connected.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveHost(self, request, context):
+        """Removes a host from the roster, and fails the children that wait for it. Reasons:
+        HOST_NOT_FOUND, HOST_CONNECTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_WorkerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -96,6 +121,16 @@ def add_WorkerServiceServicer_to_server(servicer, server):
                     servicer.DrainWorker,
                     request_deserializer=tocsin_dot_v1_dot_worker__pb2.DrainWorkerRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_worker__pb2.DrainWorkerResponse.SerializeToString,
+            ),
+            'ListHosts': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListHosts,
+                    request_deserializer=tocsin_dot_v1_dot_worker__pb2.ListHostsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_worker__pb2.ListHostsResponse.SerializeToString,
+            ),
+            'RemoveHost': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveHost,
+                    request_deserializer=tocsin_dot_v1_dot_worker__pb2.RemoveHostRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_worker__pb2.RemoveHostResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -180,6 +215,60 @@ class WorkerService(object):
             '/tocsin.v1.WorkerService/DrainWorker',
             tocsin_dot_v1_dot_worker__pb2.DrainWorkerRequest.SerializeToString,
             tocsin_dot_v1_dot_worker__pb2.DrainWorkerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListHosts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.WorkerService/ListHosts',
+            tocsin_dot_v1_dot_worker__pb2.ListHostsRequest.SerializeToString,
+            tocsin_dot_v1_dot_worker__pb2.ListHostsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveHost(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.WorkerService/RemoveHost',
+            tocsin_dot_v1_dot_worker__pb2.RemoveHostRequest.SerializeToString,
+            tocsin_dot_v1_dot_worker__pb2.RemoveHostResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -54,6 +54,12 @@ class WorkerServiceStub:
     each has confirmed; they then keep draining across leader changes. Safe to retry. Reasons:
     WORKER_NOT_FOUND, WORKER_SILENT (a process is frozen or disconnected, and did not confirm).
     """
+    ListHosts: _grpc.UnaryUnaryMultiCallable[_worker_pb2.ListHostsRequest, _worker_pb2.ListHostsResponse]
+    """Lists the roster: the hosts on which `each_host` jobs run, whether or not they are connected."""
+    RemoveHost: _grpc.UnaryUnaryMultiCallable[_worker_pb2.RemoveHostRequest, _worker_pb2.RemoveHostResponse]
+    """Removes a host from the roster, and fails the children that wait for it. Reasons:
+    HOST_NOT_FOUND, HOST_CONNECTED.
+    """
 
 @_typing.type_check_only
 class WorkerServiceAsyncStub(WorkerServiceStub):
@@ -68,6 +74,12 @@ class WorkerServiceAsyncStub(WorkerServiceStub):
     """Asks a worker's processes to take no more runs, finish their attempts and exit. Returns when
     each has confirmed; they then keep draining across leader changes. Safe to retry. Reasons:
     WORKER_NOT_FOUND, WORKER_SILENT (a process is frozen or disconnected, and did not confirm).
+    """
+    ListHosts: _aio.UnaryUnaryMultiCallable[_worker_pb2.ListHostsRequest, _worker_pb2.ListHostsResponse]  # type: ignore[assignment]
+    """Lists the roster: the hosts on which `each_host` jobs run, whether or not they are connected."""
+    RemoveHost: _aio.UnaryUnaryMultiCallable[_worker_pb2.RemoveHostRequest, _worker_pb2.RemoveHostResponse]  # type: ignore[assignment]
+    """Removes a host from the roster, and fails the children that wait for it. Reasons:
+    HOST_NOT_FOUND, HOST_CONNECTED.
     """
 
 class WorkerServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -98,6 +110,24 @@ class WorkerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Asks a worker's processes to take no more runs, finish their attempts and exit. Returns when
         each has confirmed; they then keep draining across leader changes. Safe to retry. Reasons:
         WORKER_NOT_FOUND, WORKER_SILENT (a process is frozen or disconnected, and did not confirm).
+        """
+
+    @_abc_1.abstractmethod
+    def ListHosts(
+        self,
+        request: _worker_pb2.ListHostsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_worker_pb2.ListHostsResponse, _abc.Awaitable[_worker_pb2.ListHostsResponse]]:
+        """Lists the roster: the hosts on which `each_host` jobs run, whether or not they are connected."""
+
+    @_abc_1.abstractmethod
+    def RemoveHost(
+        self,
+        request: _worker_pb2.RemoveHostRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_worker_pb2.RemoveHostResponse, _abc.Awaitable[_worker_pb2.RemoveHostResponse]]:
+        """Removes a host from the roster, and fails the children that wait for it. Reasons:
+        HOST_NOT_FOUND, HOST_CONNECTED.
         """
 
 def add_WorkerServiceServicer_to_server(servicer: WorkerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

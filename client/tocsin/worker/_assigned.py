@@ -22,6 +22,9 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "handler": lambda item: item.handler,
     "checkpoint": lambda item: item.checkpoint,
     "upstream_run": lambda item: item.upstream_run,
+    "part_index": lambda item: item.part_index,
+    "part_count": lambda item: item.part_count,
+    "host": lambda item: item.host,
     "event": _convert.optional_event,
     "trigger_traceparent": lambda item: item.traceparent,
     "span_traceparent": lambda item: "",  # set when the span starts
@@ -33,6 +36,7 @@ _COLUMNS = {
     "queue": "queues",
     "max_attempts": "max_attempts",
     "due_time": "due_time_indexes",
+    "part_index": "part_indexes",
 }
 _Group = worker_pb2.Assignments.Group
 _NO_GROUP = _Group()

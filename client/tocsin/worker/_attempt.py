@@ -268,6 +268,8 @@ class Attempt(Control):
             return self._terms.idempotency_key(self.name, self._index)
         if name == "job":
             return self.name.rpartition("/")[0]
+        if name == "part":
+            return self.name.partition("@")[2]
         if name == "worker_id":
             return self._host.worker_id
         if name == "deadline":

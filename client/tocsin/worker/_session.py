@@ -51,7 +51,7 @@ REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the messag
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
 BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
 GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
-FEATURES = ("params",)  # the optional parts of an assignment that this library acts on
+FEATURES = ("params", "fan-out")  # the optional parts of an assignment that it acts on
 
 Item = worker_pb2.Completions.Item
 Report = Item | bytes  # bytes: the result of an attempt that succeeded
@@ -78,6 +78,7 @@ class Identity:
     slots: int
     labels: Mapping[str, str]
     sdk: str
+    host: str = ""
 
 
 class Session:
@@ -313,6 +314,7 @@ class Session:
             handlers=self._identity.handlers,
             slots=self._identity.slots,
             labels=self._identity.labels,
+            host=self._identity.host,
             sdk=self._identity.sdk,
             held=self._to_be_kept(),
             incarnation=self._incarnation,

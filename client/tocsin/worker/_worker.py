@@ -84,7 +84,9 @@ class Worker(Application):
         queues: The queues to take runs from.
         slots: The most attempts to run at once, 1 to 10,000.
         worker_id: The name shown in lists and attempts. Default: the host name and process ID.
-        labels: Labels shown with the worker.
+        labels: Labels shown with the worker. `each_host` jobs select hosts by them.
+        host: Joins the roster of its queues under this name, and takes that host's runs of
+            `each_host` jobs. 1 to 128 characters from `[A-Za-z0-9._-]`.
         capture_logging: Copy the `logging` records of handlers to their run logs.
         max_runs: Drain after starting this many attempts, at least 1.
         max_memory: Drain when an attempt ends and the process's resident memory is above this. A
@@ -118,6 +120,7 @@ class Worker(Application):
         max_runs: int | None = None,
         max_memory: int | str | None = None,
         secrets_dir: str | Path | None = None,
+        host: str | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -136,6 +139,8 @@ class Worker(Application):
         self.slots = slots
         self.worker_id = worker_id or f"{socket.gethostname()}-{os.getpid()}"
         self.labels = dict(labels or {})
+        self.host = host
+        _check_encodable("host", host or "")
         _check_encodable("worker_id", self.worker_id)
         for queue in self.queues:
             _check_encodable("queues", queue)
@@ -469,6 +474,7 @@ class Worker(Application):
             handlers=sorted(self._handlers),
             slots=self.slots,
             labels=self.labels,
+            host=self.host or "",
             sdk=f"tocsin-python/{importlib.metadata.version('tocsin')}",
         )
 

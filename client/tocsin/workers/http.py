@@ -72,6 +72,7 @@ def create_http_worker(
     slots: int = 8,
     worker_id: str | None = None,
     labels: Mapping[str, str] | None = None,
+    host: str | None = None,
     policy: AddressPolicy | None = None,
     tls: ssl.SSLContext | None = None,
     credentials: str | Path | None = None,
@@ -103,6 +104,7 @@ def create_http_worker(
         slots=slots,
         worker_id=worker_id,
         labels=labels,
+        host=host,
         credentials=credentials,
         capture_logging=False,  # libraries log URLs and headers, which may hold secrets
     )
@@ -346,6 +348,10 @@ def _values(context: Context) -> dict[str, str]:
         "job": context.job,
         "max_attempts": str(context.max_attempts),
         "nominal_time": _shown(context.nominal_time),
+        "host": context.host,
+        "part": context.part,
+        "part_count": str(context.part_count),
+        "part_index": str(context.part_index),
         "queue": context.queue,
         "run": context.run,
         "upstream_run": context.upstream_run,

@@ -36,6 +36,7 @@ def create_shell_worker(
     slots: int = 8,
     worker_id: str | None = None,
     labels: Mapping[str, str] | None = None,
+    host: str | None = None,
     credentials: str | Path | None = None,
     pass_env: Sequence[str] = (),
     allow_users: Sequence[str] = (),
@@ -58,6 +59,7 @@ def create_shell_worker(
         slots=slots,
         worker_id=worker_id,
         labels=labels,
+        host=host,
         credentials=credentials,
     )
     worker.add_handler(HANDLER, functools.partial(_handle, policy), raw=True)

@@ -114,6 +114,14 @@ def attempt_variables(context: Context) -> dict[str, str]:
     env.update(
         {f"TOCSIN_PARAM_{name.upper()}": text_of(value) for name, value in context.params.items()}
     )
+    if context.part_count:
+        env.update(
+            TOCSIN_PART=context.part,
+            TOCSIN_PART_INDEX=str(context.part_index),
+            TOCSIN_PART_COUNT=str(context.part_count),
+        )
+    if context.host:
+        env["TOCSIN_HOST"] = context.host
     if context.upstream_run:
         env["TOCSIN_UPSTREAM_RUN"] = context.upstream_run
     if context.span_traceparent or context.trigger_traceparent:

@@ -31,9 +31,12 @@ TIMESTAMP_S_MAX = 253_402_300_799  # year 9999
 
 NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 FULL_NAME = re.compile(f"{NAME_PART.pattern}/{NAME_PART.pattern}")
+CHILD_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")  # of a part or a host
+CHILD_NAME_ALLOWED = "1 to 128 of A-Z a-z 0-9 . _ -, beginning with a letter or digit"
 RUN_PART = re.compile(
-    r"[0-9]{8}T[0-9]{6}Z(?:~[A-Za-z0-9_-]{1,64})?"  # a repeated backfill adds its request ID
-    r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9}"
+    r"(?:[0-9]{8}T[0-9]{6}Z(?:~[A-Za-z0-9_-]{1,64})?"  # a repeated backfill adds its request ID
+    r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9})"
+    f"(?:@{CHILD_NAME.pattern})?"
 )
 REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 HANDLER = re.compile(r"[A-Za-z0-9._:-]{1,128}")
@@ -43,7 +46,7 @@ NAME_ALLOWED = (
 )
 RUN_NAME_ALLOWED = (
     "{namespace}/{job}/{run} or {job}/{run}, where {run} is like 20261129T070000Z, "
-    "manual-{request id}, after-{upstream run} or event-{log index}-{n}"
+    "manual-{request id}, after-{upstream run} or event-{log index}-{n}, and a child adds @{part}"
 )
 _CALENDAR_ALLOWED = (
     "{namespace}/{calendar} or {calendar}, each 1 to 63 of a-z 0-9 . _ -, beginning with a letter "

@@ -18,6 +18,7 @@ from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
 )
+from tocsin_node.admission.fan_out import fan_out
 from tocsin_node.admission.fields import (
     DURATION_S_MAX,
     HANDLER,
@@ -124,6 +125,7 @@ def job_spec(
             content_type,
             f"at most {CONTENT_TYPE_CHARS_MAX} characters, such as application/json",
         )
+    jitter_ms = _length_or(job, "jitter", 0, field, faults, least=0, most=DAY_MS)
     spec = JobSpec(
         handler=handler,
         payload=payload(
@@ -160,7 +162,8 @@ def job_spec(
         catchup_limit=_number_or(
             job.catchup_limit, 100, f"{field}.catchup_limit", faults, least=1, most=1_000
         ),
-        jitter_ms=_length_or(job, "jitter", 0, field, faults, least=0, most=DAY_MS),
+        jitter_ms=0 if job.HasField("each_host") else jitter_ms,
+        fan_out=fan_out(job, field, faults, jitter_ms=jitter_ms),
         retry=_retry(job, config, f"{field}.retry_policy", faults),
         lease_duration_ms=_length_or(
             job,

@@ -241,7 +241,7 @@ class RaftConfig(Section):
 
 
 class SchedulerConfig(Section):
-    """Default scheduling policies. A job can override each one."""
+    """Scheduling policies. A job can override each one but `host_absence`."""
 
     misfire_grace_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "365d"))] = Field(
         default=60_000,
@@ -256,6 +256,11 @@ class SchedulerConfig(Section):
     overlap: Literal["queue_one", "queue_all", "skip", "allow", "cancel_running"] = Field(
         default="queue_one",
         description="Policy for an occurrence that comes due while a run of the job is active.",
+    )
+    host_absence_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "365d"))] = Field(
+        default=7 * 86_400_000,
+        alias="host_absence",
+        description="How long a host may be absent before it leaves the roster of `each_host`.",
     )
 
 

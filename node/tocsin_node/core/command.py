@@ -702,6 +702,55 @@ class RecordAction(Command, frozen=True, tag=65):
     name: str  # its target
 
 
+class AdvanceParent(Command, frozen=True, tag=105):
+    """Starts a parent if it waits, then creates or cancels the next of its children."""
+
+    schema: ClassVar[int] = 6
+
+    run: str
+
+
+class EndChildren(Command, frozen=True, tag=106):
+    """Cancels or fails children of one parent that have not changed since a log index."""
+
+    schema: ClassVar[int] = 6
+
+    runs: tuple[str, ...]
+    seen_index: int
+    reason: str
+    fail: bool = False  # only with `hand_over`
+    hand_over: bool = False  # the next child on the host covers its times; not for a leased one
+
+
+class JoinHost(Command, frozen=True, tag=107):
+    """Adds a host to the roster of some queues, or notes that it is back."""
+
+    schema: ClassVar[int] = 6
+
+    name: str
+    queues: tuple[str, ...]
+    principal: str
+    labels: tuple[tuple[str, str], ...]
+
+
+class HostsAbsent(Command, frozen=True, tag=108):
+    """Marks hosts as absent, or removes them, unless they have joined since a log index."""
+
+    schema: ClassVar[int] = 6
+
+    hosts: tuple[tuple[str, str], ...]  # queue and name
+    seen_index: int
+    remove: bool
+
+
+class RemoveHost(Command, frozen=True, tag=109):
+    schema: ClassVar[int] = 6
+
+    request: RequestKey
+    name: str
+    queue: str  # empty: from all
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -720,6 +769,11 @@ AnyCommand = (
     | AdvanceFence
     | RetryRuns
     | MoveRuns
+    | AdvanceParent
+    | EndChildren
+    | JoinHost
+    | HostsAbsent
+    | RemoveHost
     | ReleaseRuns
     | FailUnmet
     | RerunTimes

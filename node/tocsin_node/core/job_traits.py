@@ -65,6 +65,7 @@ TRAITS = {
     "needs": Trait.EXECUTION | Trait.LINK | Trait.RELATIVE | Trait.GATE,
     "needs_timeout_ms": Trait.NONE,
     "params": Trait.EXECUTION | Trait.GATE,
+    "fan_out": Trait.EXECUTION | Trait.GATE,
 }
 
 

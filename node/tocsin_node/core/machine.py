@@ -10,6 +10,7 @@ Rejected and changes nothing. Every transition of a run goes through here:
     RETRY_WAIT --Grant--> LEASED          PENDING, RETRY_WAIT --CancelRuns--> CANCELLED
     PENDING, never granted --Lapse--> CANCELLED          FAILED, CANCELLED --RetryRuns--> PENDING
     PENDING, waiting for its needs --FailUnmet--> FAILED
+    PENDING, a parent --AdvanceParent--> LEASED, without a lease --its last child ends--> any end
 
 Refuses to ask for anything: what depends on the host arrives in the command.
 """
@@ -22,6 +23,7 @@ from typing import Any
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.command import (
     AdvanceFence,
+    AdvanceParent,
     AdvanceWide,
     ApplyAccess,
     ApplyJobs,
@@ -43,12 +45,15 @@ from tocsin_node.core.command import (
     DeleteJob,
     EnableAuth,
     EndBackfill,
+    EndChildren,
     EndSessions,
     EndWide,
     Expire,
     FailUnmet,
     Fire,
     Grant,
+    HostsAbsent,
+    JoinHost,
     Lapse,
     LeaseUsed,
     MoveRuns,
@@ -60,6 +65,7 @@ from tocsin_node.core.command import (
     RecordAction,
     Release,
     ReleaseRuns,
+    RemoveHost,
     ReplanJob,
     ReplanZones,
     ReportAlarms,
@@ -90,6 +96,7 @@ from tocsin_node.core.rules import (
     calendars,
     checks,
     eviction,
+    hosts,
     jobs,
     limits,
     moves,
@@ -97,6 +104,7 @@ from tocsin_node.core.rules import (
     notifications,
     occurrences,
     overdue,
+    parents,
     reruns,
     runs,
     sign_ins,
@@ -221,6 +229,11 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AdvanceFence: fences.advance,
     RetryRuns: runs.retry_runs,
     MoveRuns: moves.move_runs,
+    AdvanceParent: parents.advance,
+    EndChildren: parents.end_children,
+    JoinHost: hosts.join,
+    HostsAbsent: hosts.mark_absent,
+    RemoveHost: hosts.remove,
     ReleaseRuns: needs.release_runs,
     FailUnmet: runs.fail_unmet,
     RerunTimes: reruns.rerun_times,

@@ -20,6 +20,8 @@ from tocsin_node.core.compat import Since
 DEFAULT_NAMESPACE = "default"
 SECOND_MS = 1_000
 DAY_MS = 24 * 3_600 * SECOND_MS
+CHILDREN_MAX = 10_000  # of one run
+CHILD_MARK = "@"  # a child is named {parent}@{part or host}
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -69,6 +71,7 @@ class Cause(enum.StrEnum):
     AFTER = "AFTER"  # a run of another job has ended
     BACKFILL = "BACKFILL"  # somebody had occurrences run that never did
     EVENT = "EVENT"  # a job that its job watches did what is to be notified
+    CHILD = "CHILD"  # a part of its parent, or its parent on one host
 
 
 # Runs with these causes stand for nominal times of their own job.
@@ -319,6 +322,18 @@ class Param(Record, frozen=True):
     description: str = ""
 
 
+class FanOut(Record, frozen=True):
+    """Makes each run of a job a parent, with a child for each part or for each host."""
+
+    count: int = 0  # of parts; 0: one child per host
+    names: tuple[str, ...] = ()  # of the parts; none: they are numbered from 0
+    labels: tuple[tuple[str, str], ...] = ()  # that a host must have, sorted
+    max_parallel: int = 0  # children of the job; 0: any number
+    tolerate: int = 0  # children of a run that need not succeed
+    host_wait_ms: int = 0
+    jitter_ms: int = 0  # delays each host instead of the parent
+
+
 class JobSpec(Record, frozen=True):
     """What a user defines; a job's version names one of these for ever."""
 
@@ -357,6 +372,15 @@ class JobSpec(Record, frozen=True):
     needs: Annotated[tuple[Need, ...], Since(6)] = ()  # see planning/needs.py
     needs_timeout_ms: Annotated[int, Since(6)] = 0
     params: Annotated[tuple[Param, ...], Since(6)] = ()
+    fan_out: Annotated[FanOut | None, Since(6)] = None  # see rules/parents.py
+
+    @property
+    def max_parallel(self) -> int:
+        return 0 if self.fan_out is None else self.fan_out.max_parallel
+
+    @property
+    def is_each_host(self) -> bool:
+        return self.fan_out is not None and not self.fan_out.count
 
 
 class AlertState(Record, frozen=True):
@@ -477,6 +501,53 @@ class RefusedReport(Record, frozen=True):
     time_ms: int
 
 
+class Child(Record, frozen=True):
+    """Which child of its parent a run is."""
+
+    parent: str
+    count: int  # of its parent's children
+    index: int | None = None  # None: the number in its name, so that all can share this record
+    host: str = ""
+    on_schedule: bool = False  # a host's child of an occurrence; the overlap policy applies
+
+
+class Family(Record, frozen=True):
+    """A parent's account of its children. It does not depend on their records being kept."""
+
+    count: int
+    done: bytes  # one bit for each child that has succeeded
+    hosts: tuple[str, ...] = ()
+    created: int = 0  # children below this index have been created, since its start or retry
+    swept: int = 0  # those below this one have been cancelled
+    unfinished: int = 0
+    succeeded: int = 0
+    failed: int = 0
+    cancelled: int = 0
+    problem: str = ""  # of the first child that failed, or else was cancelled
+
+
+class Missed(Record, frozen=True):
+    """Nominal times of a job that a host's next child will cover."""
+
+    job: str
+    uid: int
+    from_ms: int
+    count: int
+
+
+class Host(Record, frozen=True):
+    """A host in the roster of one queue."""
+
+    queue: str
+    name: str
+    join_time_ms: int
+    principal: str = ""  # that alone may use the name; empty if it joined without auth
+    labels: tuple[tuple[str, str], ...] = ()  # sorted
+    revision: int = 0  # log index at which it last joined or became absent
+    absent_since_ms: int = 0  # 0: it is present
+    missed: tuple[Missed, ...] = ()
+
+
 class Origin(Record, frozen=True):
     """Why there is a run, and for what; one object for the runs that one entry makes alike."""
 
@@ -496,11 +567,12 @@ class Origin(Record, frozen=True):
     inherited: Annotated[Period | None, Since(6)] = None
     rerun: Annotated[int, Since(6)] = 0  # id of the backfill with downstream jobs that made it
     params: Annotated[bytes, Since(6)] = b""  # a trigger's final values, as a JSON object
+    child: Annotated[Child | None, Since(6)] = None
 
     @property
     def input_bytes(self) -> int:
-        """What the run adds to the total of payloads."""
-        return len(self.payload or b"") + len(self.params)
+        """What the run adds to the total of payloads. A child shares its parent's input."""
+        return 0 if self.child else len(self.payload or b"") + len(self.params)
 
     @property
     def period(self) -> Period | None:
@@ -537,6 +609,7 @@ class RunProgress(Record, frozen=True):
     hand_retry_count: int = 0  # times it was made to wait again after its end
     drain_count: Annotated[int, Since(6)] = 0  # uncounted drains; each allows one more attempt
     released_to_ms: Annotated[int, Since(6)] = 0  # its needs are met for its times up to here
+    family: Annotated[Family | None, Since(6)] = None  # of a parent that has ever started
 
 
 class Run(Record, frozen=True):
@@ -603,6 +676,21 @@ class Run(Record, frozen=True):
             and self.origin.cause in SCHEDULED_CAUSES
             and self.stage.released_to_ms < (self.origin.covers_to_ms or 0)
         )
+
+    @property
+    def is_parent(self) -> bool:
+        return self.template.fan_out is not None and self.origin.child is None
+
+    @property
+    def part_name(self) -> str:
+        """The part or host of a child; empty for other runs."""
+        return self.name.partition(CHILD_MARK)[2]
+
+    @property
+    def part_index(self) -> int:
+        child = self.origin.child
+        assert child is not None, f"{self.name} is no child"
+        return int(self.name.partition(CHILD_MARK)[2]) if child.index is None else child.index
 
     @property
     def revision(self) -> int:

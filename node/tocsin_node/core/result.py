@@ -30,6 +30,10 @@ class Reason(enum.StrEnum):
     BLOCKED = "BLOCKED"  # another run excludes this one now
     RUN_NOT_ENDED = "RUN_NOT_ENDED"  # only what failed or was cancelled can be retried by hand
     RUN_SUCCEEDED = "RUN_SUCCEEDED"
+    RUN_IS_CHILD = "RUN_IS_CHILD"  # it is retried through its parent
+    PARTS_CHANGED = "PARTS_CHANGED"  # the current definition splits the run differently
+    HOST_TAKEN = "HOST_TAKEN"  # the name belongs to another principal
+    HOST_NOT_FOUND = "HOST_NOT_FOUND"
     RUN_LAPSED = "RUN_LAPSED"  # the ledger says that its occurrence was skipped
     UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
     PERMISSION_DENIED = "PERMISSION_DENIED"  # beyond what an owner or a team's principal may have

@@ -35,6 +35,7 @@ from tocsin_node.core.model import (
     Dropped,
     Fence,
     FinishDeadline,
+    Host,
     Job,
     JobSpec,
     Limits,
@@ -59,7 +60,7 @@ from tocsin_node.core.store.jobs import add_jobs
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.retention import Results
 from tocsin_node.core.store.run_index import added
-from tocsin_node.core.store.runs import ENTER, shelve_runs
+from tocsin_node.core.store.runs import ENTER, shelve_runs, use_version
 from tocsin_node.core.store.shelves import runs_in
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.versions import PastVersion
@@ -589,19 +590,22 @@ def _load_runs(state: State, rows: _Runs) -> None:
     ]
     for run, job in zip(rows.each(templates), jobs, strict=True):
         state.runs[run.name] = run
-        own = state.index_of(job)
+        own = state.index_for(run)
         state.usage.change_run(own.namespace, None, run)
         own.runs = added(own.runs, run.name)
         if run.version != job.version:
-            state.versions[job.name, run.version].uses += 1
-            own.outdated += 1
+            use_version(state, run)
+        if (child := run.origin.child) is not None:
+            state.families.put_child(run)
+            if child.parent not in state.runs:  # a parent precedes its children
+                state.families.orphans[child.parent] = None
         if run.state not in FINAL_STATES:
             ENTER[run.stage.state](state, own, run)
 
 
 def _load_finished(state: State, name: str) -> None:
     run = state.runs[name]
-    ENTER[run.stage.state](state, state.run_indexes[run.job], run)
+    ENTER[run.stage.state](state, state.index_for(run), run)
 
 
 def _load_requests(state: State, rows: _Requests) -> None:
@@ -832,6 +836,12 @@ _TABLES = (
         SignInSession,
         lambda state: state.access.sign_ins.sessions.values(),
         lambda state, session: state.access.sign_ins.put_session(session),
+    ),
+    _Table(
+        "hosts",
+        Host,
+        lambda state: state.roster.hosts.values(),
+        lambda state, host: state.roster.put(host),
     ),
 )
 

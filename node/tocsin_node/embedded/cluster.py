@@ -371,6 +371,7 @@ class EmbeddedCluster:
             _next_due_ms(state, now_ms),
             state.alerts.next_ms(),
             state.timers.next_ms(),
+            server.group.hosts.next_ms,
             server.group.dispatcher.permit_time_ms,
         ]
         for name in state.waiting:
@@ -396,9 +397,13 @@ class EmbeddedCluster:
         is_due = bool(state.due.jobs(now_ms, 1)) or (timer_ms is not None and timer_ms <= now_ms)
         runs = map(state.runs.__getitem__, state.waiting)
         waits = any(
-            run.ready_time_ms <= now_ms and (self._attempts or run.awaits_needs) for run in runs
+            run.ready_time_ms <= now_ms
+            and (self._attempts or run.awaits_needs or run.template.fan_out)
+            for run in runs
         )
         pending = any(attempts.pending() for attempts in self._attempts)
+        hosts_ms = server.group.hosts.next_ms
+        is_due = is_due or (hosts_ms is not None and hosts_ms <= now_ms)
         return (is_due or waits or pending) and not self._is_settled(state.index)
 
     def _is_settled(self, index: int) -> bool:

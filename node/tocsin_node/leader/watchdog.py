@@ -53,7 +53,10 @@ class Watchdog(LeaderLoop):
         dead = [
             run
             for run in map(runs.get, changes.over)
-            if run is not None and run.state is RunState.FAILED and run.end_index == index
+            if run is not None
+            and run.state is RunState.FAILED
+            and run.end_index == index
+            and run.origin.child is None
         ]
         for run in dead[:TOLD_MAX]:
             log.warning("dead letter: run %s failed permanently: %s", run.name, run.reason)

@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.rules.children import summary
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -356,6 +357,8 @@ def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[S
     if run.lease is not None:
         text = f"granted to worker {run.lease.worker_id} as attempt {run.lease.attempt}; running"
         yield Step("grant", text, run.lease.token, run.lease.grant_time_ms, run.lease.token)
+    elif run.state is RunState.LEASED and run.stage.family is not None:
+        yield Step("wait", f"its children are running: {summary(run.stage.family)}", run.revision)
     elif over:
         yield _end_step(run)
     else:

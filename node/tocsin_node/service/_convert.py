@@ -22,6 +22,7 @@ from tocsin_node.core.model import (
     Condition,
     Event,
     EventKind,
+    FanOut,
     Job,
     JobSpec,
     Lease,
@@ -37,6 +38,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     idempotency_key,
 )
+from tocsin_node.core.rules import children
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.store.alerts import PlanFailure
@@ -211,7 +213,22 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
             proto.notify.summary.FromMilliseconds(spec.notify.summary_ms)
     if spec.start_deadline_ms is not None:
         proto.start_deadline.FromMilliseconds(spec.start_deadline_ms)
+    if spec.fan_out is not None:
+        _fan_out(proto, spec.fan_out)
     return proto
+
+
+def _fan_out(proto: job_pb2.Job, stored: FanOut) -> None:
+    proto.max_parallel, proto.tolerate = stored.max_parallel, stored.tolerate
+    if stored.names:
+        proto.parts.names.extend(stored.names)
+    elif stored.count:
+        proto.parts.count = stored.count
+    else:
+        proto.each_host.SetInParent()
+        proto.each_host.labels.update(stored.labels)
+        proto.host_wait.FromMilliseconds(stored.host_wait_ms)
+        proto.jitter.FromMilliseconds(stored.jitter_ms)
 
 
 def _schedule(proto: job_pb2.Schedule, stored: Schedule) -> None:
@@ -276,7 +293,27 @@ def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0
         _attempt(proto.attempts.add(), finished)
     if stored.lease is not None:
         _attempt_under_way(proto.attempts.add(), stored.lease)
+    if spec.fan_out is not None:
+        _family(proto, stored, spec.fan_out)
     return proto
+
+
+def _family(proto: run_pb2.Run, stored: Run, fan_out: FanOut) -> None:
+    if (child := stored.origin.child) is not None:
+        proto.parent, proto.host = child.parent, child.host
+        proto.part.name, proto.part.index = stored.part_name, stored.part_index
+        proto.part.count = child.count
+    elif (family := stored.stage.family) is None:
+        proto.children.SetInParent()
+        proto.children.count = fan_out.count
+    else:
+        proto.children.SetInParent()
+        proto.children.count, proto.children.succeeded_count = family.count, family.succeeded
+        proto.children.failed_count = family.failed
+        proto.children.cancelled_count = family.cancelled
+        if stored.state is RunState.LEASED:
+            proto.progress = (family.succeeded + family.failed + family.cancelled) / family.count
+            proto.state_reason = proto.state_reason or children.summary(family)
 
 
 def event(proto: run_pb2.Event, stored: Event) -> None:

@@ -47,7 +47,7 @@ async def export_page(
     start = _decode(state, request.cursor, parameters) or Cursor(0, "", _watermark(state, parent))
     response = run_pb2.ExportRunsResponse(caught_up=True)
     position, last, scanned = (state.index + 1, ""), (start.end_index, start.name), 0
-    async for run in _finished(state, parent, last, pace):
+    async for run in _finished(state, parent, last, pace, wanted.with_children):
         scanned += 1
         fits = scanned <= SCANNED_MAX
         held = parent.holds(run.job)
@@ -90,12 +90,12 @@ def _invalid(message: str) -> RequestError:
 
 
 async def _finished(
-    state: State, parent: Parent, after: tuple[int, str], pace: Slice
+    state: State, parent: Parent, after: tuple[int, str], pace: Slice, with_children: bool
 ) -> AsyncIterator[Run]:
     """The runs after a position that had ended when the scan began, each while it is retained."""
     until_index, from_index, count = state.index, after[0], 0
     while from_index <= until_index:
-        if parent.job:
+        if parent.job and not with_children:
             own = state.run_indexes.get(parent.job)
             names, from_index = [*own.done, *own.failed] if own else [], until_index + 1
         elif (bucket := state.finished.bucket_from(from_index)) is not None:

@@ -22,8 +22,10 @@ from tocsin_node.admission import (
     NAME_PART,
     Violations,
     job_name,
+    run_name,
     shown,
 )
+from tocsin_node.admission.fields import CHILD_NAME
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -61,6 +63,7 @@ _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     "nominal": lambda run: period.nominal_time_ms if (period := run.origin.period) else None,
     "ended": lambda run: run.end_time_ms if run.state in FINAL_STATES else None,
 }
+_CHILD_KEYS = frozenset({"child", "parent", "part", "host"})
 
 RunTest = Callable[[Run, JobSpec], bool]
 JobTest = Callable[[Job, State], bool]
@@ -68,7 +71,8 @@ QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
     "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, text=, delivery=true or "
-    "false, and created, due, nominal or ended with <, <=, > or >= and a time such as "
+    "false, parent=, part=, host=, child=true, false or any, "
+    "and created, due, nominal or ended with <, <=, > or >= and a time such as "
     "2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
@@ -82,8 +86,12 @@ QUEUE_TERMS = "paused or limited with =true or =false"
 @dataclass(frozen=True, slots=True)
 class RunFilter:
     tests: tuple[RunTest, ...] = ()
+    with_children: bool = False  # only a filter that asks about children matches any
+    parent: str = ""  # whose children alone it matches
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
+        if run.origin.child is not None and not self.with_children:
+            return False
         return all(test(run, spec) for test in self.tests)
 
 
@@ -108,15 +116,27 @@ class _Term:
 
 def run_filter(text: str, faults: Violations) -> RunFilter:
     """Reads a filter of runs; see `RUN_TERMS`."""
-    tests, words = [], set()
+    tests, words, with_children, parent = [], set(), False, ""
     for term in _terms(text, faults, RUN_TERMS):
+        if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
+            with_children = True
+        if term.key == "parent":
+            parent = run_name(term.value, "filter", Violations())
         if term.key == "text" and term.operator == "=" and term.value:
             words.add(term.value.casefold())
         elif (test := _run_test(term, faults)) is not None:
             tests.append(test)
     if words:
         tests.append(lambda run, spec: all(map(_run_text(run, spec).__contains__, words)))
-    return RunFilter(tuple(tests))
+    return RunFilter(tuple(tests), with_children, parent)
+
+
+def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
+    """The runs of a job that a filter may match: its own, then its children, oldest first."""
+    own = state.run_indexes.get(job)
+    if own is None:
+        return []
+    return [*own.runs, *(own.children.runs if wanted.with_children and own.children else ())]
 
 
 def job_filter(text: str, faults: Violations) -> JobFilter:
@@ -149,6 +169,8 @@ def _run_text(run: Run, spec: JobSpec) -> str:
 
 def _run_test(term: _Term, faults: Violations) -> RunTest | None:
     key, value = term.key, term.value
+    if key in _CHILD_KEYS:
+        return _child_test(term, faults)
     if key in _TIMES:
         return _time_test(term, faults)
     if key == "state" and term.operator == "=":
@@ -170,6 +192,21 @@ def _run_test(term: _Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.queue == value
         if key == "handler" and HANDLER.fullmatch(value):
             return lambda run, spec: spec.handler == value
+    _unknown(str(term), RUN_TERMS, faults)
+    return None
+
+
+def _child_test(term: _Term, faults: Violations) -> RunTest | None:
+    key, value = term.key, term.value
+    if term.operator == "=":
+        if key == "child" and value in ("true", "false", "any"):
+            return lambda run, spec: value != ("true" if run.origin.child is None else "false")
+        if key == "parent" and (name := run_name(value, "filter", Violations())):
+            return lambda run, spec: (run.origin.child and run.origin.child.parent) == name
+        if key == "part" and CHILD_NAME.fullmatch(value):
+            return lambda run, spec: run.part_name == value
+        if key == "host" and CHILD_NAME.fullmatch(value):
+            return lambda run, spec: (run.origin.child and run.origin.child.host) == value
     _unknown(str(term), RUN_TERMS, faults)
     return None
 

@@ -28,7 +28,7 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
-from tocsin_node.service._filters import RunFilter
+from tocsin_node.service._filters import RunFilter, runs_of_job
 from tocsin_node.service._pages import LOOK_EVERY, Slices
 
 SLICE_RUNS = 100  # in one entry: a few milliseconds of work for each node
@@ -142,10 +142,10 @@ class Sweeps:
     def _candidates(self, wide: Wide) -> Iterator[str]:
         state = self._replica.state
         if wide.parent.job:
-            return iter(list(state.runs_by_job.get(wide.parent.job, ())))
+            return iter(runs_of_job(state, wide.parent.job, wide.filter))
         if wide.retry:
             return iter(list(chain.from_iterable(state.finished.pieces())))
-        return iter(state.unfinished())
+        return iter([*state.families.started, *state.unfinished()])
 
     def _is_wanted(self, run: Run, wide: Wide, index: int) -> bool:
         state = self._replica.state

@@ -113,6 +113,8 @@ _ROWS = (
     ),
     Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
     Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
+    Method("WorkerService/ListHosts", Effect.READ, Route.LEADER, _QUEUE_READER),
+    Method("WorkerService/RemoveHost", Effect.WRITE, Route.LEADER, p.ADMIN),
     Method(
         "WorkerService/DrainWorker",
         Effect.WRITE,

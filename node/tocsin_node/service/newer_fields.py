@@ -14,7 +14,7 @@ from tocsin_node.service import status
 _INPUT = ("params", "args", "env")
 # The fields of schema 6 without which a run would do something else than was asked.
 _FIELDS: dict[type[Message], tuple[str, ...]] = {
-    job_pb2.Job: ("params", "needs"),
+    job_pb2.Job: ("params", "needs", "parts", "each_host"),
     job_pb2.TriggerJobRequest: _INPUT,
     job_pb2.TriggerJobsRequest.Trigger: _INPUT,
 }

@@ -129,7 +129,9 @@ class RunService:
         response = run_pb2.ListRunsResponse()
         page, pace, last = Page(size), self._slices.begin(), None
         state = self._replica.state
-        for at, name in enumerate(_newest_first(state, parent, position)):
+        for at, name in enumerate(
+            _newest_first(state, _oldest_first(state, parent, wanted), position)
+        ):
             if at % LOOK_EVERY == 0:
                 await pace.look()
             run = state.runs.get(name)
@@ -498,12 +500,20 @@ def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> boo
     return parent.holds(run.job) and wanted.matches(run, state.spec_of(run))
 
 
-def _newest_first(state: State, parent: Parent, after: Position | None) -> Iterator[str]:
+def _oldest_first(state: State, parent: Parent, wanted: RunFilter) -> list[str]:
+    if wanted.parent:
+        return list(state.families.children.get(wanted.parent, ()))
+    own = state.run_indexes.get(parent.job)
+    if not parent.job or (wanted.with_children and own is not None and own.children is not None):
+        return list(state.runs)  # the only order that has both a job's runs and its children
+    return list(state.runs_by_job.get(parent.job, ()))
+
+
+def _newest_first(state: State, names: list[str], after: Position | None) -> Iterator[str]:
     """Names of runs, newest first, from a position on; those of one instant by name, descending.
 
     The order is read at once, so that runs that come and go meanwhile do not disturb the walk.
     """
-    names = list(state.runs_by_job.get(parent.job, ())) if parent.job else list(state.runs)
     end = len(names)
     if after is not None:
         end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
@@ -575,6 +585,10 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_LAPSED: f"run {name} missed its start deadline, and its occurrence is "
         "recorded as "
         "skipped; trigger its job instead",
+        Reason.RUN_IS_CHILD: f"run {name} is a child; retry {name.partition('@')[0]}, which "
+        "repeats only the children that did not succeed",
+        Reason.PARTS_CHANGED: f"run {name} has other parts than its job has now; retry it with "
+        "its own definition, or run the job again",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",
     }
     rejected = Rejected(reason, messages.get(reason, str(reason)), {"run": name})

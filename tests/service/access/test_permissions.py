@@ -30,12 +30,12 @@ ALLOWED = {
         ("worker:red",): "Session AdvanceFence",
         ROLES[:5]: "GetFence",
         ROLES[1:5]: "LocateLog",
-        ROLES[:6]: "ListWorkers ListQueues GetQueue ListDemand",
+        ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
         (*TEAM, "monitor"): "ListUsage ListStalls",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
-            TrustClock PreviewTzdata ApplyTzdata PlanAccess
+            RemoveHost TrustClock PreviewTzdata ApplyTzdata PlanAccess
             ListAccessEvents AddMember RemoveMember ListSessions EndSessions""",
     }.items()
     for method in methods.split()

@@ -61,5 +61,8 @@ def _type_settings(
         return {"type": click.Choice(kind.names, case_sensitive=False), "callback": members}
     if isinstance(kind, values.Pairs):
         return {"callback": labels_callback, "metavar": kind.metavar}
+    if isinstance(kind, values.Compound) and kind.alone:
+        optional = {"is_flag": False, "flag_value": kind.alone}
+        return {"type": Parsed(kind.metavar, kind.parse), "metavar": kind.metavar, **optional}
     parsed = PAYLOAD if kind is values.PAYLOAD else Parsed(kind.metavar, kind.parse)
     return {"type": parsed, "metavar": kind.metavar}

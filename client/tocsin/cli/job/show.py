@@ -181,6 +181,7 @@ def _print_job(job: Job, priority_cap: int | None) -> None:
             ("misfire", misfire),
             ("retry", _shown_retry(job.retry_policy or RetryPolicy())),
             *([("uncounted drains", str(job.uncounted_drains))] if job.uncounted_drains else []),
+            *_fan_out_fields(job),
             ("lease", shown_duration(job.lease_duration)),
             ("attempt timeout", shown_duration(job.attempt_timeout)),
             ("jitter", shown_duration(job.jitter)),
@@ -230,6 +231,20 @@ def _exclusion_fields(job: Job) -> list[tuple[str, str]]:
     if job.exclusion_note:
         fields.append(("note", job.exclusion_note))
     return fields
+
+
+def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
+    parts = str(job.parts or "") if isinstance(job.parts, int) else ", ".join(job.parts)
+    hosts = "all hosts of the queue" if job.each_host else ""
+    if not isinstance(job.each_host, bool):
+        hosts = ", ".join(map("=".join, sorted(job.each_host.items())))
+    fields = {
+        "parts": parts,
+        "each host": hosts and f"{hosts}; waits {shown_duration(job.host_wait)} for an absent one",
+        "max parallel": str(job.max_parallel or ""),
+        "tolerate": str(job.tolerate or ""),
+    }
+    return [(name, value) for name, value in fields.items() if value]
 
 
 def _limit_fields(job: Job) -> list[tuple[str, str]]:

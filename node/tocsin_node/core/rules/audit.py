@@ -16,6 +16,7 @@ _ADMINISTRATIVE = (
     commands.RevokeToken,
     commands.EndSessions,
     commands.RecordAction,
+    commands.RemoveHost,
 )
 _ABOUT_RUNS = (commands.CancelRuns, commands.RetryRuns, commands.SweepRuns, commands.MoveRuns)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -32,11 +33,22 @@ def evict_runs(state: State) -> None:
         _evict_oldest(state, lambda end_ms: end_ms < oldest_ms or len(finished) > most)
         return
     _evict_oldest(state, lambda end_ms: end_ms < oldest_ms)
+    if state.families.orphans:
+        _evict_orphans(state)
     if len(finished) > most and state.run_drops_left > 0:
         for name in _victims(state, state.usage.finished, partial(shelve_runs, state)):
             retire_run(state, _in_job_order(state, name))
             if len(finished) <= most or state.run_drops_left <= 0:
                 return
+
+
+def _evict_orphans(state: State) -> None:
+    """Evicts the children of evicted parents. The index's order differs after a snapshot."""
+    for parent in sorted(state.families.orphans):
+        if state.run_drops_left <= 0:
+            return
+        for name in list(islice(state.families.children[parent], state.run_drops_left)):
+            retire_run(state, name)
 
 
 def _in_job_order(state: State, name: str) -> str:
@@ -45,7 +57,7 @@ def _in_job_order(state: State, name: str) -> str:
     A job loses its runs in the order of their end, except that failures may outlast later runs.
     """
     run = state.runs[name]
-    own = state.run_indexes[run.job]
+    own = state.index_for(run)
     if run.stage.state in _EVICTED_FIRST:
         return next(iter(own.done))
     firsts = [next(iter(names)) for names in (own.done, own.failed) if names]
@@ -120,7 +132,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
                 is_all_shelved = not count
             continue
         run = state.runs[name]
-        own = state.run_indexes[run.job]
+        own = state.index_for(run)
         if run.stage.state in _EVICTED_FIRST and name != next(reversed(own.done)):
             yield name
         else:

@@ -11,10 +11,12 @@ from collections.abc import Iterator, Sequence
 
 from tocsin_node.core.batch import Fires, Group, Successes, size
 from tocsin_node.core.command import (
+    AdvanceParent,
     ApplyJobs,
     CancelRuns,
     Command,
     Complete,
+    EndChildren,
     Expire,
     FailUnmet,
     Fire,
@@ -28,7 +30,7 @@ from tocsin_node.core.command import (
     SweepRuns,
     UpdateJob,
 )
-from tocsin_node.core.model import AttemptOutcome, Overlap, namespace_of
+from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, namespace_of
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
 
@@ -109,6 +111,10 @@ def _created(state: State, one: Command | Group) -> int:
     if isinstance(one, _ENDINGS):
         succeeded = isinstance(one, Complete) and one.outcome is AttemptOutcome.SUCCEEDED
         return _followers(state, one.run, succeeded=succeeded)
+    if isinstance(one, AdvanceParent):
+        return _followers(state, one.run, succeeded=False)
+    if isinstance(one, EndChildren):
+        return _followers(state, one.runs[0].partition(CHILD_MARK)[0], succeeded=False)
     if isinstance(one, CancelRuns) or (isinstance(one, SweepRuns) and not one.retry):
         return sum(_dependants(state, run) for run in one.names)
     return 0
@@ -146,6 +152,12 @@ def _dependants(state: State, run: str) -> int:
 
 def _followers(state: State, run: str, *, succeeded: bool) -> int:
     job = run.rpartition("/")[0]
+    if CHILD_MARK in run:  # only its parent has followers
+        parent = state.runs.get(run.partition(CHILD_MARK)[0])
+        family = None if parent is None else parent.stage.family
+        if family is None or family.unfinished + family.count - family.created > PART_RUNS:
+            return 0
+        succeeded = succeeded and not family.failed
     count = len(state.dependants.get(job, ()))
     if not succeeded or job in state.failing or job in state.alerts.raised:
         count += sum(len(state.subscriptions.get(key, ())) for key in (job, namespace_of(job)))

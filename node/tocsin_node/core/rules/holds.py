@@ -40,6 +40,8 @@ def is_held(state: State, run: Run) -> bool:
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
         return False
+    if run.origin.child is not None:
+        run = state.runs[run.origin.child.parent]
     return run.origin.cause is not Cause.TRIGGER or run.origin.create_index < pause.hold_index
 
 

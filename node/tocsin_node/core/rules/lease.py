@@ -23,7 +23,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import holds, limits
+from tocsin_node.core.rules import children, holds, limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
@@ -42,7 +42,7 @@ _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RET
 
 def blocked(state: State, run: Run, *, now_ms: int) -> Rejected | None:
     """Why a run cannot be granted now; None when it can."""
-    own = state.run_indexes[run.job]
+    own = state.index_for(run)
     return not_ready(state, own, run, now_ms) or limits.refused_by(
         run, limits.applicable(state, own, run), now_ms
     )
@@ -75,6 +75,8 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
 
 def excluded_by(state: State, run: Run) -> str | None:
     """An active run of the job that this one waits for, if either does not allow overlap."""
+    if run.origin.child is not None:
+        return children.excluded_by(state, run)
     active, overlaps = state.run_indexes[run.job].active, may_overlap(state, run)
     if overlaps and len(active) > 1:
         return None  # an active run that allows no overlap is always the only one
@@ -114,7 +116,8 @@ def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
 
 
 def may_overlap(state: State, run: Run) -> bool:
-    return run.template.overlap is Overlap.ALLOW
+    """With `each_host` the overlap policy applies on each host, and not to parents."""
+    return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
 
 
 def granted(stage: RunProgress, lease: Lease, *, index: int) -> RunProgress:

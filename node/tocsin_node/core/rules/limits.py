@@ -15,7 +15,15 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from tocsin_node.core.command import DeleteGate, PauseGate, SetGate
-from tocsin_node.core.model import SECOND_MS, Run, Scope, ScopeKind, ScopeLimits, utc_text
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    SECOND_MS,
+    Run,
+    Scope,
+    ScopeKind,
+    ScopeLimits,
+    utc_text,
+)
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.store.counters import LeaseCounter, key_name
@@ -69,7 +77,7 @@ def refused_by(run: Run, scopes: Applicable, now_ms: int) -> Rejected | None:
 
 def explain(state: State, run: Run, *, now_ms: int) -> str:
     """Which limit keeps a run waiting, for people; "" when none does."""
-    refusal = refused_by(run, applicable(state, state.run_indexes[run.job], run), now_ms)
+    refusal = refused_by(run, applicable(state, state.index_for(run), run), now_ms)
     return "" if refusal is None else refusal.message.partition(" waits: ")[2]
 
 
@@ -131,6 +139,8 @@ def words(scope: Scope) -> str:
     if kind is ScopeKind.KEY:
         namespace, _, key = name.partition("/")
         return f"concurrency key {key!r} of namespace {namespace}"
+    if name.endswith(CHILD_MARK):
+        return f"{kind} {name[:-1]} (max_parallel)"
     return f"{kind} {name}"
 
 

@@ -37,7 +37,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity, needs, summaries
+from tocsin_node.core.rules import capacity, children, needs, summaries
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -80,7 +80,7 @@ def _chained(name: str) -> Rejected:
 
 def attempt_ended(state: State, run: Run) -> None:
     """Takes note of a run that waits for another attempt, if one has just failed."""
-    if run.state is not RunState.RETRY_WAIT or not run.attempts:
+    if run.state is not RunState.RETRY_WAIT or not run.attempts or run.origin.child is not None:
         return
     last = run.attempts[-1]
     if last.end_index == state.index and last.outcome in _LOST and last.number == run.attempt_count:
@@ -177,6 +177,8 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
     )
+    if run.stage.family is not None and (error := children.error_of(run))[0]:
+        event = replace(event, error_kind=error[0], error_message=error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
         event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
     _make(state, _about(state, event, run))

@@ -223,6 +223,8 @@ def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
         Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
     """
     policy, queued = job.template.overlap, own.queued(state.time_ms)
+    if job.template.is_each_host:
+        policy = Overlap.QUEUE_ALL  # its own policy applies on each host
     if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):
             return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
@@ -241,6 +243,8 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
     """Whether these decisions, applied at an instant, would cancel the job's active runs."""
     spec, own = job.template, state.run_indexes.get(job.name)
     if spec.overlap is not Overlap.CANCEL_RUNNING or own is None or job.used_up:
+        return False
+    if spec.is_each_host:
         return False
     return _covering(state, job, own) is None and any(
         each.occurrence_ms is not None and not _starts_too_late(job, each, now_ms)

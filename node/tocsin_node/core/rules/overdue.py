@@ -8,7 +8,7 @@ before it is raised. The leader proposes `RaiseOverdue` when a record's time has
 from __future__ import annotations
 
 from tocsin_node.core.command import RaiseOverdue
-from tocsin_node.core.model import EventKind, FinishDeadline, Job, Run, utc_text
+from tocsin_node.core.model import EventKind, FinishDeadline, Job, Run, RunState, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, notifications
 from tocsin_node.core.store.state import State
@@ -82,6 +82,6 @@ def _raise(state: State, deadline: FinishDeadline) -> str | None:
 def _progress(run: Run) -> str:
     if checks.ended(run):
         return "ended later"
-    if run.lease is not None:
+    if run.state is RunState.LEASED:
         return "is still running"
     return "is waiting for a retry" if run.attempt_count else "has not started"

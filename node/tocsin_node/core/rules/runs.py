@@ -33,6 +33,7 @@ from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     AttemptOutcome,
     Cause,
+    Family,
     Lease,
     Outcome,
     Overlap,
@@ -48,6 +49,7 @@ from tocsin_node.core.rules import (
     brakes,
     capacity,
     checks,
+    children,
     dependants,
     holds,
     limits,
@@ -107,7 +109,9 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if scopes:
             refusal = limits.refused_by(run, scopes, now_ms)
         # Grants in one entry share a token, but a token must order runs that exclude each other.
-        if own.granted_index == index and (
+        if spec.fan_out is not None:
+            refusal = refusal or children.grant_refusal(state, run)
+        elif own.granted_index == index and (
             run.stage.last_token == index or spec.overlap is not _ALLOW
         ):
             message = f"job {run.job} had a grant in the same entry"
@@ -117,7 +121,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if refusal is not None:
             results.append(refusal)
             continue
-        if own.active and state.pauses:
+        if own.active and state.pauses and run.origin.child is None:
             holds.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             _close_ranges(state, run)
@@ -129,6 +133,18 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         enter_leased(state, own, held)
         results.append(Applied(held))
     return results
+
+
+def start_parent(state: State, run: Run, family: Family) -> Run:
+    """Makes a parent an active run of its job. Its token only records that it has begun."""
+    own, index = state.run_indexes[run.job], state.index
+    if own.active and state.pauses:
+        holds.make_way(state, own, run)
+    run = changed(
+        run, state=RunState.LEASED, family=family, last_token=index, reason="", revision=index
+    )
+    put_run(state, run)
+    return run
 
 
 def _leased(
@@ -175,7 +191,7 @@ def complete(state: State, command: Complete) -> Result:
         retryable=command.retryable,
         retry_after_ms=command.retry_after_ms,
     )
-    _settle_run(state, ended)
+    settle(state, ended)
     return Applied(ended)
 
 
@@ -205,7 +221,7 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
             after, previous = known
             has_bytes = bool(details or before.attempts or before.checkpoint)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
-        own = state.run_indexes[run.job]
+        own = state.run_indexes[run.job] if run.origin.child is None else state.index_for(run)
         if has_bytes:
             state.usage.change_run(own.namespace, run, ended)
         elif output:
@@ -233,7 +249,7 @@ def release(state: State, command: Release) -> Result:
     if run.lease is None or run.lease.token != command.token:
         return checks.fenced(run)
     run = leases.release(state, run, index=state.index, reason=command.reason)
-    _settle_run(state, run)
+    settle(state, run)
     return Applied(run)
 
 
@@ -256,7 +272,7 @@ def end_lease(state: State, run: Run, why: str = "") -> Run:
         error_message=why,
     )
     ended = leases.after_failure(state, ended, index=state.index, retryable=True)
-    _settle_run(state, ended)
+    settle(state, ended)
     return ended
 
 
@@ -283,7 +299,7 @@ def lapse(state: State, command: Lapse) -> Result:
     run = leases.finish(
         run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=LAPSED
     )
-    _settle_run(state, run)
+    settle(state, run)
     return Applied(run)
 
 
@@ -294,7 +310,7 @@ def fail_unmet(state: State, command: FailUnmet) -> Result:
     _close_ranges(state, run)
     reason = f"{needs.UNMET}: {command.cause}"
     run = leases.finish(run, _FAILED, now_ms=state.time_ms, index=state.index, reason=reason)
-    _settle_run(state, run)
+    settle(state, run)
     return Applied(run)
 
 
@@ -369,7 +385,12 @@ def retry_runs(state: State, command: RetryRuns) -> Result:
         return _same_refusals(state, command.request, known)
     refusals: list[Reason | None] = []
     for name in command.names:
-        refused = cannot_retry(state, name, ignore_needs=command.ignore_needs)
+        refused = cannot_retry(
+            state,
+            name,
+            ignore_needs=command.ignore_needs,
+            current_definition=command.current_definition,
+        )
         refusals.append(refused)
         if refused is None:
             _retry(state, state.runs[name], command)
@@ -412,6 +433,8 @@ def sweep_runs(state: State, command: SweepRuns) -> Result:
             continue
         if not command.retry:
             cancel(state, run, command.reason or "cancelled by request")
+        elif command.current_definition and not may_change_definition(state, run):
+            continue
         elif _has_room(state, run):
             _retry(state, run, command)
         else:
@@ -442,11 +465,17 @@ def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
     )
 
 
-def cannot_retry(state: State, name: str, *, ignore_needs: bool = False) -> Reason | None:
+def cannot_retry(
+    state: State, name: str, *, ignore_needs: bool = False, current_definition: bool = False
+) -> Reason | None:
     """Why a run cannot be made to wait again by hand; None when it can."""
     run = state.runs.get(name)
     if run is None or state.job(run.job) is None:
         return Reason.RUN_NOT_FOUND
+    if run.origin.child is not None:
+        return Reason.RUN_IS_CHILD
+    if current_definition and not may_change_definition(state, run):
+        return Reason.PARTS_CHANGED
     if not checks.ended(run):
         return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
     if run.state is RunState.SUCCEEDED:
@@ -454,6 +483,12 @@ def cannot_retry(state: State, name: str, *, ignore_needs: bool = False) -> Reas
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
     return None if _has_room(state, run) else Reason.QUOTA_EXCEEDED
+
+
+def may_change_definition(state: State, run: Run) -> bool:
+    """Whether a run may take its job's current definition. Once split, it keeps its parts."""
+    is_split = run.origin.child is not None or (run.stage.family and run.stage.family.count)
+    return not is_split or children.same_split(run.template, state.jobs[run.job].template)
 
 
 def _has_room(state: State, run: Run) -> bool:
@@ -487,7 +522,7 @@ def restart(state: State, run: Run) -> None:
     _close_ranges(state, run)
     _requeue(state, run, current_definition=True)
     if run.state is RunState.PENDING:  # `put_run` indexes only a change of state
-        own = state.run_indexes[run.job]
+        own = state.index_for(run)
         LEAVE[run.state](state, own, run)
         enter_pending(state, own, state.runs[run.name])
 
@@ -508,6 +543,7 @@ def anew(state: State, run: Run) -> Run:
         end_time_ms=None,
         end_index=0,
         hand_retry_count=run.hand_retry_count + 1,
+        family=children.for_retry(run.stage.family),
         revision=state.index,
     )
 
@@ -518,14 +554,16 @@ def cancel(state: State, run: Run, reason: str) -> None:
         return
     _close_ranges(state, run)
     run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
-    if run.lease is None:
+    if run.state is RunState.LEASED and run.stage.family is not None:
+        run = children.with_family(state, run, run.stage.family)  # later steps cancel its children
+    elif run.lease is None:
         run = leases.finish(
             run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=reason
         )
-    _settle_run(state, run)
+    settle(state, run)
 
 
-def _settle_run(state: State, run: Run) -> None:
+def settle(state: State, run: Run) -> None:
     """Stores a changed run; when it ended, applies retention, and buries a deleted job."""
     put_run(state, run)
     if checks.ended(run):
@@ -535,6 +573,9 @@ def _settle_run(state: State, run: Run) -> None:
 
 
 def _after_end(state: State, run: Run, own: RunIndex) -> None:
+    if run.origin.child is not None:
+        settle(state, children.counted(state, run))
+        return
     streak = _count_streak(state, run) if state.streaks or run.stage.state is _FAILED else 0
     if run.origin.cause is _BACKFILL or run.stage.hand_retry_count:
         rerun_ended(state, run)
@@ -576,6 +617,14 @@ def drop_if_gone(state: State, name: str) -> None:
     if job is None or not job.deleted:
         return
     if state.is_idle(job):
+        own = state.run_indexes.get(name)
+        first = (
+            list(itertools.islice(own.children.runs, HISTORY_STEP)) if own and own.children else []
+        )
+        for run in first:
+            drop_run(state, run)
+        if len(first) == HISTORY_STEP:
+            return
         for run in history_step(state, name):
             drop_run(state, run)
         if not state.runs_by_job.get(name, ()):

@@ -111,7 +111,8 @@ def keep_version(state: State, job: Job) -> None:
     """A version that is over lives as long as a run or the ledger refers to it."""
     uses = 0
     if (own := state.run_indexes.get(job.name)) is not None:
-        uses, own.outdated = len(own.runs) - own.outdated, len(own.runs)
+        count = len(own.runs) + (len(own.children.runs) if own.children else 0)
+        uses, own.outdated = count - own.outdated, count
         if own.ledger is not None:
             uses += own.ledger.versions().count(job.version)
     if uses:

@@ -36,6 +36,8 @@ def put_job(state: State, job: Job) -> None:
         state.jobs[job.name] = job
         if (own := state.run_indexes.get(job.name)) is not None:
             own.max_held, own.watched = job.template.max_concurrent_runs, job.is_watched
+            if own.children is not None:
+                own.children.max_held = job.template.max_parallel
         if changed or moved:
             state.due.add(job)
         if changed:

@@ -32,8 +32,11 @@ def unindex_key(state: State, job: Job) -> None:
 
 def _leased_runs(state: State, job: Job) -> list[str]:
     """In no fixed order. Searches the smaller table, since any number of runs may await a retry."""
-    fewer, more = sorted((state.active.get(job.name, ()), state.leases.keys()), key=len)
-    return [name for name in fewer if name in more]
+    own, found = state.run_indexes.get(job.name), []
+    for each in filter(None, (own, own and own.children)):
+        fewer, more = sorted((each.active, state.leases.keys()), key=len)
+        found += [name for name in fewer if name in more]
+    return found
 
 
 def index_stray(state: State, run: Run) -> None:

@@ -116,7 +116,9 @@ def rerun_ended(state: State, run: Run) -> None:
 def run_evicted(state: State, run: Run) -> None:
     """Records a run that was just removed. Needed for a success only up to `since_ms`."""
     time_ms = run.nominal_time_ms
-    if state.schema < 6 or time_ms is None or _is_again(run) or state.jobs[run.job].deleted:
+    if state.schema < 6 or time_ms is None or run.cause is Cause.CHILD:
+        return
+    if _is_again(run) or state.jobs[run.job].deleted:
         return
     result = _stored(state, run.job, time_ms)
     if result is None and (_was_skipped(state, run.job, time_ms) or _is_old_success(state, run)):

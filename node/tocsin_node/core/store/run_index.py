@@ -43,11 +43,12 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     active: Names = ()  # LEASED or RETRY_WAIT
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()
-    outdated: int = 0  # how many of `runs` execute a past version of the job
+    outdated: int = 0  # how many runs and children execute a past version of the job
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0
     deferred: Deferred | None = None  # counts some of `pending`
+    children: RunIndex | None = None  # the job's children, which are in none of the sets above
 
     def queued(self, now_ms: int) -> int:
         """The number of pending runs, without those that were triggered for a later time."""

@@ -29,10 +29,12 @@ def put_run(state: State, run: Run) -> None:
     Loops that know a run's old and new state call the `leave_` and `enter_` functions directly.
     """
     name = run.name
-    own = state.index_of(state.jobs[run.job])
+    own = state.index_for(run)
     before = state.runs.get(name)
     state.usage.change_run(own.namespace, before, run)
     state.runs[name] = state.changed_runs[name] = run
+    if run.origin.child is not None:
+        state.families.put_child(run)
     if before is None:
         own.runs = added(own.runs, name)
     elif before.stage.state is run.stage.state:
@@ -67,11 +69,14 @@ def retain(state: State, own: RunIndex) -> None:
 def drop_run(state: State, name: str) -> None:
     run = state.runs.pop(name)
     own = state.run_indexes[run.job]
+    if own.outdated:
+        release_version(state, run)
+    if own.children is not None:
+        own = state.index_for(run)
+        state.families.drop(run)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
-    if own.outdated:
-        release_version(state, run)
     state.changed_runs[name] = None
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
@@ -81,6 +86,13 @@ def drop_run(state: State, name: str) -> None:
             retention.note_eviction(namespace, stage.end_index)
         if stage.state is not _SUCCEEDED or (run.origin.nominal_time_ms or 0) <= retention.since_ms:
             run_evicted(state, run)
+
+
+def use_version(state: State, run: Run) -> None:
+    """Counts a new run's reference to its version, which may be a past one."""
+    if run.version != state.jobs[run.job].version:
+        state.run_indexes[run.job].outdated += 1
+        state.versions[run.job, run.version].uses += 1
 
 
 def release_version(state: State, run: Run) -> None:
@@ -154,6 +166,26 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
         unindex_stray(state, name)
 
 
+def _enter_running(state: State, own: RunIndex, run: Run) -> None:
+    """A started parent is active in its job, but uses no slot of a queue, namespace or key."""
+    if run.stage.lease is not None:
+        enter_leased(state, own, run)
+        return
+    own.active = added(own.active, run.name)
+    own.held += 1
+    state.families.started[run.name] = None
+
+
+def _leave_running(state: State, own: RunIndex, run: Run) -> None:
+    if run.stage.lease is not None:
+        leave_leased(state, own, run)
+        return
+    own.active = without(own.active, run.name)
+    own.held -= 1
+    del state.families.started[run.name]
+    state.families.ended.append(run)
+
+
 def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:
     own.active = added(own.active, run.name)
     state.waiting[run.name] = own
@@ -193,9 +225,11 @@ def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
     counter.finished_count += 1
     if counter.is_ranked:
         state.usage.grew(counter)
-    own.failed = state.failed[run.job] = added(own.failed, run.name)
-    state.failed_count += 1
-    own.namespace.failed += 1
+    own.failed = added(own.failed, run.name)
+    if run.origin.child is None:  # only its parent is a dead letter
+        state.failed[run.job] = own.failed
+        state.failed_count += 1
+        own.namespace.failed += 1
 
 
 def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
@@ -204,6 +238,8 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
     if run.stage.end_index < state.usage.finished.next_index:
         state.usage.finished[own.namespace.scope[1]].remove(run.name)
     own.failed = without(own.failed, run.name)
+    if run.origin.child is not None:
+        return
     state.failed_count -= 1
     own.namespace.failed -= 1
     if not own.failed:
@@ -242,7 +278,7 @@ def _release(state: State, own: RunIndex, name: str) -> None:
 # Add a run to the indexes of a state, and remove it from them.
 ENTER = {
     RunState.PENDING: enter_pending,
-    RunState.LEASED: enter_leased,
+    RunState.LEASED: _enter_running,
     RunState.RETRY_WAIT: _enter_retry_wait,
     RunState.SUCCEEDED: enter_done,
     RunState.CANCELLED: enter_done,
@@ -250,7 +286,7 @@ ENTER = {
 }
 LEAVE = {
     RunState.PENDING: _leave_pending,
-    RunState.LEASED: leave_leased,
+    RunState.LEASED: _leave_running,
     RunState.RETRY_WAIT: _leave_retry_wait,
     RunState.SUCCEEDED: _leave_done,
     RunState.CANCELLED: _leave_done,
@@ -260,6 +296,6 @@ LEAVE = {
 
 def scopes_of(state: State, run: Run) -> tuple[Scope, ...]:
     """What a run is counted in while it is held: the same from its making to its end."""
-    own, key = state.run_indexes[run.job], key_scope(run.job, run.template)
+    own, key = state.index_for(run), key_scope(run.job, run.template)
     scopes = (ScopeKind.QUEUE, run.template.queue), own.namespace.scope, own.scope
     return scopes if key is None else (*scopes, key)

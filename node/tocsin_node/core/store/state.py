@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import (
+    CHILD_MARK,
     Alarm,
     BulkOperation,
     ByteLimits,
@@ -42,6 +43,7 @@ from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
+from tocsin_node.core.store.children import Families, Roster
 from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.due import Due
 from tocsin_node.core.store.feed import ChangeFeed
@@ -133,6 +135,7 @@ class State:
         "failed",
         "failed_count",
         "failing",
+        "families",
         "feed",
         "fences",
         "finished",
@@ -159,6 +162,7 @@ class State:
         "reruns",
         "restored",
         "retention",
+        "roster",
         "run_drops_left",
         "run_indexes",
         "runs",
@@ -202,6 +206,7 @@ class State:
         self.retention = Retention()
         self.fences = Fences()
         self.access = Access()
+        self.roster = Roster()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py
@@ -242,6 +247,7 @@ class State:
         self.waiting: dict[str, RunIndex] = keep_hashes({})  # runs in PENDING or RETRY_WAIT
         self.leases: dict[str, int] = keep_hashes({})  # fencing token of each live lease, by run
         self.finished = Finished()
+        self.families = Families()
         self.key_limits: dict[Scope, Counter[int]] = {}  # what applies to each concurrency key
         self.failed: dict[str, Names] = {}  # dead letters, by job, of those that have any
         self.failed_count = 0
@@ -295,6 +301,10 @@ class State:
         """What a run's handler is given: its own payload, or that of its version of the job."""
         if run.origin.payload is not None:
             return run.origin.payload
+        if (child := run.origin.child) is not None:
+            parent = self.runs.get(child.parent)
+            if parent is not None and parent.origin.payload is not None:
+                return parent.origin.payload
         job = self.jobs[run.job]
         if job.version == run.version:
             return job.payload
@@ -325,7 +335,7 @@ class State:
         return None if fence is None or fence.end_time_ms <= self.time_ms else fence
 
     def unfinished(self) -> list[str]:
-        """Names of all runs that have not ended."""
+        """Names of all runs that wait or have a lease. See also `families.started`."""
         return [*self.waiting, *self.leases]
 
     def used_queues(self) -> Iterator[str]:
@@ -350,6 +360,7 @@ class State:
         self.changed_calendars, self.changed_wide, self.changed_zones = {}, {}, {}
         self.run_drops_left = RUNS_DROPPED_MAX
         self.requests.begin_entry()
+        self.families.ended.clear()
         self.fences.begin_entry()
         self.entry_events, self.beginnings, self.has_edits = 0, {}, False
         for counters in self.counters.values():
@@ -372,6 +383,16 @@ class State:
             most, watched = job.template.max_concurrent_runs, job.is_watched
             own = self.run_indexes[name] = RunIndex(name, namespace, most, watched)
         return own
+
+    def index_for(self, run: Run) -> RunIndex:
+        """The index that a run belongs in: its job's, or that of its job's children."""
+        own = self.run_indexes.get(run.job) or self.index_of(self.jobs[run.job])
+        if run.origin.child is None:
+            return own
+        if own.children is None:
+            most = self.jobs[run.job].template.max_parallel
+            own.children = RunIndex(own.name + CHILD_MARK, own.namespace, most, False)
+        return own.children
 
     def begin_term(self, term: Term) -> None:
         self.term = term.term

@@ -5,12 +5,14 @@ The state machine enforces the limits. A wrong prediction only costs a rejected 
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
-from tocsin_node.core.model import JobSpec, Overlap, Scope, ScopeKind
+from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope, ScopeKind
 from tocsin_node.core.rules import holds, limits
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.leader.dispatch.features import Features
 from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
 
@@ -70,6 +72,8 @@ class Capacity:
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
         if state.pauses and holds.is_held(state, state.runs[ticket.run]):
             return hold_scope(job)
+        if spec.fan_out is not None:
+            return self._child_blocker(ticket)
         if job in self._granting and (
             spec.overlap is not _ALLOW or (JOB, job) not in self._reserved
         ):
@@ -86,9 +90,32 @@ class Capacity:
                 return key
         return None
 
+    def _child_blocker(self, ticket: Ticket) -> Scope | None:
+        state, job, spec = self._replica.state, ticket.job, ticket.spec
+        run, (children, lanes) = state.runs[ticket.run], child_scopes(job)
+        child = run.origin.child
+        assert child is not None, "a parent has no ticket"
+        if child.host and (
+            rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
+        ):
+            # A retry must not queue behind a child that waits for it.
+            return lanes if run.state is RunState.PENDING else children
+        if state.runs[child.parent].stage.cancel_requested or job in state.tombstones:
+            return children
+        if self.room_for(ticket, children) <= 0:
+            return children
+        if spec.concurrency_key:
+            key = key_scope(ticket.namespace, spec)
+            if self.room_for(ticket, key) <= 0:
+                return key
+        return None
+
     def room_for(self, ticket: Ticket, scope: Scope) -> int:
         """How many more runs the concurrency limit of a run's job or key admits."""
-        state = self._replica.state
+        state, own = self._replica.state, ticket.job_runs
+        if own is not None and CHILD_MARK in scope[1]:
+            used = own.held + self._reserved.get((_KEY, own.name), 0)
+            return own.max_held - used if own.max_held else UNLIMITED
         most = limits.most_held(state, state.runs[ticket.run], scope)
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED
 
@@ -104,9 +131,14 @@ class Capacity:
     def reserve_run(self, ticket: Ticket, reserved: dict[Scope, int]) -> None:
         """Counts a grant against its job and concurrency key."""
         spec = ticket.spec
-        self._granting.add(ticket.job)
-        if spec.overlap is _ALLOW:
-            self.reserve((JOB, ticket.job), 1, reserved)
+        if spec.fan_out is not None:
+            self.reserve(child_scopes(ticket.job)[0], 1, reserved)
+            if spec.is_each_host and spec.overlap is not _ALLOW:
+                self.reserve(_lane_scope(ticket.job, ticket.features), 1, reserved)
+        else:
+            self._granting.add(ticket.job)
+            if spec.overlap is _ALLOW:
+                self.reserve((JOB, ticket.job), 1, reserved)
         if spec.concurrency_key:
             self.reserve(key_scope(ticket.namespace, spec), 1, reserved)
 
@@ -126,6 +158,17 @@ class Capacity:
 
 def key_scope(namespace: str, spec: JobSpec) -> Scope:
     return _KEY, f"{namespace}/{spec.concurrency_key}"
+
+
+@functools.lru_cache(maxsize=1_024)
+def child_scopes(job: str) -> tuple[Scope, Scope]:
+    """Where the children of a job wait: for `max_parallel`, and for another child on their host."""
+    return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
+
+
+def _lane_scope(job: str, features: Features) -> Scope:
+    """Counts the grants in flight to a job's children on one host, which is their last feature."""
+    return _KEY, job + CHILD_MARK + features[-1]
 
 
 def hold_scope(job: str) -> Scope:

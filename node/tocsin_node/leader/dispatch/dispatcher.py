@@ -85,9 +85,10 @@ class Dispatcher(LeaderLoop):
         return self._placement.ready.oldest_due_time_ms()
 
     def knows(self, run: str) -> bool:
-        """Whether a waiting run is queued, delayed, blocked, being granted or not released yet."""
+        """Whether a waiting run is queued, delayed, blocked, being granted, or not for a worker."""
         stored = self._replica.state.runs.get(run)
-        return self._placement.place_of(run) is not NOWHERE or bool(stored and stored.awaits_needs)
+        is_not_for_workers = stored is not None and (stored.awaits_needs or stored.is_parent)
+        return self._placement.place_of(run) is not NOWHERE or is_not_for_workers
 
     def explain(self, run: Run) -> str:
         """Why a run waits, for people; "" when it does not, or when only the leader knows."""
@@ -98,6 +99,8 @@ class Dispatcher(LeaderLoop):
         if why or not self.started:
             return why
         spec, blocked = state.template_of(run), self._placement.place_of(run.name) is BLOCKED
+        if run.is_parent:
+            return "its children are about to be created"
         offering = self.sessions.serving(spec.queue, spec.handler)
         return explain.from_workers(spec, features.required_by(run), offering, blocked=blocked)
 
@@ -168,9 +171,9 @@ class Dispatcher(LeaderLoop):
         run = self._replica.state.runs.get(name)
         if run is None or run.stage.end_time_ms is not None:
             return
-        if run.stage.lease is None:
+        if run.name in self._replica.state.waiting:
             self._placement.place((run,))
-        else:
+        elif run.stage.lease is not None:
             self._on_leased(run.stage, (name,))
 
     # -- grants ------------------------------------------------------------------------------------

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from tocsin_node.core.model import JobSpec, Run, RunState
-from tocsin_node.core.rules import holds, limits
+from tocsin_node.core.rules import holds, limits, parents
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.dispatch.features import Features
+from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.planning.needs import Judge
 
@@ -37,11 +37,17 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
         return f"waits for run {other} of the same job to end"
     if rules.past_deadline(state, run, now_ms=now_ms):
         return "its start deadline has passed"
+    if run.is_parent:
+        refused = parents.cannot_start(state, run, now_ms)
+        return "" if refused is None else refused.message.partition(" waits: ")[2]
     return limits.explain(state, run, now_ms=now_ms)
 
 
 def unserved(queue: str, handler: str, features: Features, offering: Sequence[Session]) -> str:
     """Why none of these sessions will take a run, however long it waits; "" if one may."""
+    if features and features[-1].startswith(HOST_PREFIX) and not _supporting(features, offering):
+        host = features[-1].removeprefix(HOST_PREFIX)
+        return f"no worker on host {host} offers handler {handler!r} on queue {queue!r}"
     if not offering:
         return f"no worker offers handler {handler!r} on queue {queue!r}"
     if not (offering := _supporting(features, offering)):

@@ -13,7 +13,21 @@ from tocsin_node.core.model import Run
 
 Features = tuple[str, ...]
 
+FAN_OUT = "fan-out"
+HOST_PREFIX = "host:"  # the node adds such a feature to a session; a worker cannot claim it
+
+
+def host_feature(host: str) -> str:
+    return HOST_PREFIX + host
+
+
+def of_child(run: Run) -> Features:
+    """Its host, if it has one, comes last."""
+    child = run.origin.child
+    return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
+
 
 def required_by(run: Run) -> Features:
     """Called for every waiting run, so keep it cheap."""
-    return ("params",) if run.template.params else ()
+    required: Features = ("params",) if run.template.params else ()
+    return required if run.origin.child is None else required + of_child(run)

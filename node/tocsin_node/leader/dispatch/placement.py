@@ -14,7 +14,7 @@ from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.dispatch import features
-from tocsin_node.leader.dispatch.capacity import JOB, Capacity, hold_scope, key_scope
+from tocsin_node.leader.dispatch.capacity import JOB, Capacity, child_scopes, hold_scope, key_scope
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,
     DELAYED,
@@ -111,6 +111,9 @@ class Placement:
                 if tickets[name].place is GRANTING:
                     continue
                 self._withdraw(tickets[name])
+            if run.template.fan_out is not None and origin.child is None:
+                tickets.pop(name, None)  # see leader/parents.py
+                continue
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
             priority = min(spec.priority, caps[namespace]) if namespace in caps else spec.priority
@@ -175,10 +178,12 @@ class Placement:
             self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
             self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
             self.recheck_all()  # a queue may have been granted to a namespace
+        for parent in changes.state.families.ended:
+            self._free(parent.job, parent.template)
         for name in changes.edited if self._blocked else ():
             if (job := changes.state.jobs.get(name)) is not None:
                 self._free(name, job.template)
-            self._recheck((hold_scope(name),))
+            self._recheck((hold_scope(name), *child_scopes(name)))
 
     def read_caps(self, namespaces: Iterable[str]) -> None:
         """Follows the priority caps of namespaces, also for runs that already wait."""
@@ -195,6 +200,8 @@ class Placement:
     def _free(self, job: str, spec: JobSpec) -> None:
         if (JOB, job) in self._blocked:
             self._freed[JOB, job] = None
+        if spec.fan_out is not None:
+            self._recheck(child_scopes(job))
         if spec.concurrency_key:
             self._recheck((key_scope(namespace_of(job), spec),))
 
@@ -436,6 +443,8 @@ class Placement:
         self._recheck(batch.reserved)
         if self._blocked:
             self._recheck([(JOB, ticket.job) for ticket in batch.tickets])
+            for job in {ticket.job: None for ticket in batch.tickets if ticket.spec.fan_out}:
+                self._recheck(child_scopes(job))
         state = self._replica.state
         for ticket in batch.tickets:
             del self._tickets[ticket.run]

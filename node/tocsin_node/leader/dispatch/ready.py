@@ -161,6 +161,7 @@ class ReadyOrder:
         self.closed: set[Scope] = set()
         self._offers_by_queue: dict[str, set[Offer]] = {}
         self._offers_by_handler: dict[str, set[Offer]] = {}
+        self._offers_by_feature: dict[str, set[Offer]] = {}
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
@@ -197,13 +198,12 @@ class ReadyOrder:
     def _index_entries(self, offer: Offer) -> Iterator[tuple[dict[str, set[Offer]], str]]:
         yield from ((self._offers_by_queue, name) for name in offer.queues)
         yield from ((self._offers_by_handler, name) for name in offer.handlers)
+        yield from ((self._offers_by_feature, name) for name in offer.features)
 
     def offers_for(self, queue: str, handler: str, features: Features = ()) -> frozenset[Offer]:
-        by_queue = self._offers_by_queue.get(queue, set())
-        offers = by_queue.intersection(self._offers_by_handler.get(handler, ()))
-        if features:
-            offers = {offer for offer in offers if offer.features.issuperset(features)}
-        return frozenset(offers)
+        sets = [self._offers_by_feature.get(name, set()) for name in features]
+        sets += self._offers_by_queue.get(queue, set()), self._offers_by_handler.get(handler, set())
+        return frozenset(set.intersection(*sorted(sets, key=len)))
 
     def _signature(self, key: Key) -> _Signature:
         offers, queue = self.offers_for(*key), (QUEUE, key[0])

@@ -66,6 +66,7 @@ class Session:
     labels: Mapping[str, str]
     stream: WorkerStream
     features: frozenset[str] = frozenset()
+    host: str = ""
     last_heartbeat_time_ms: int = 0
     draining: bool = False
     drain_deadline_ms: int | None = None  # as the worker said it; None: it finishes all that it has
@@ -90,6 +91,11 @@ class Session:
     def serves(self, run: Run) -> bool:
         offers = run.template.queue in self.queues and run.template.handler in self.handlers
         return offers and self.features.issuperset(features.required_by(run))
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether the roster has accepted its host."""
+        return features.host_feature(self.host) in self.features
 
     def has_room(self) -> bool:
         return self.free() > 0 and self.free_bytes() > 0
@@ -117,6 +123,7 @@ class WorkerInfo:
     draining: bool
     sdk: str
     labels: Mapping[str, str]
+    host: str = ""
 
 
 Ranked = tuple[float, int, Session]  # load, turn, session
@@ -139,6 +146,8 @@ class Sessions:
 
     Attributes:
         watchers: set when a session starts, ends or begins to drain.
+        by_host: the sessions that have a host name, by queue and host.
+        on_hosts: called when `by_host` or the roster has changed.
     """
 
     def __init__(
@@ -149,6 +158,8 @@ class Sessions:
         self._leases = leases
         self._wake = wake
         self.watchers: set[asyncio.Event] = set()
+        self.by_host: dict[tuple[str, str], dict[Session, None]] = {}
+        self.on_hosts: Callable[[], None] = lambda: None
         self._sessions: dict[str, Session] = {}  # by instance id
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
         self._fleets: dict[Offer, _Fleet] = {}  # of the offers that have sessions
@@ -171,6 +182,7 @@ class Sessions:
             session.offer = None
             session.stream.redirect()
         self._ready = ready
+        self.by_host.clear()
         for table in (self._sessions, self._offers, self._fleets, self._asked_to_drain):
             table.clear()
 
@@ -180,6 +192,9 @@ class Sessions:
             self.detach(older)
             older.stream.replaced()
         self._sessions[session.instance_id] = session
+        for queue in session.queues if session.host else ():
+            self.by_host.setdefault((queue, session.host), {})[session] = None
+            self.on_hosts()
         names = frozenset(session.queues), frozenset(session.handlers), session.features
         if names not in self._offers:
             self._drop_unused_offers()
@@ -202,6 +217,11 @@ class Sessions:
         fleet = self._fleets[offer]
         del self._sessions[session.instance_id], fleet.ranks[session]
         fleet.changed.discard(session)
+        for queue in session.queues if session.host else ():
+            del self.by_host[queue, session.host][session]
+            if not self.by_host[queue, session.host]:
+                del self.by_host[queue, session.host]
+            self.on_hosts()
         if not fleet.ranks:
             del self._fleets[offer]
         self._notify_watchers()
@@ -326,6 +346,7 @@ class Sessions:
             session.draining,
             session.sdk,
             session.labels,
+            session.host,
         )
 
     def lost(self) -> list[tuple[str, str, int]]:

@@ -117,6 +117,8 @@ class Backfills(ServiceBase):
         def decide() -> Command | Known:
             if (index := self._repeated(key)) is not None:
                 return Known(index)
+            if begin.name not in self._replica.state.jobs:
+                return begin  # it was deleted meanwhile, so the command is refused
             # The ledger may have forgotten meanwhile.
             floor_ms = self._replica.state.ledger[begin.name].floor_ms
             return (

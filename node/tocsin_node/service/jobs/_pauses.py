@@ -56,9 +56,10 @@ async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: flo
 
 def _is_dropped(replica: Replica, name: str) -> bool:
     state = replica.state
-    if name not in state.waiting:
+    if name not in state.waiting and name not in state.families.started:
         return False
-    run = state.runs[name]
+    if (run := state.runs[name]).cancel_requested:
+        return False
     return holds.is_held(state, run) and not _is_for_later(run, replica.clock.now_ms())
 
 

@@ -12,6 +12,7 @@ from heapq import nlargest
 from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
+from tocsin_node.core.rules import children
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller, Role
@@ -95,7 +96,7 @@ class Summary:
 
     def _add_failure(self, run: Run) -> None:
         self._response.failing_count += 1
-        kind = message = ""
+        kind, message = children.error_of(run)[0], ""
         if run.attempts:
             attempt = run.attempts[-1]
             kind = attempt.error_kind or attempt.outcome.lower()
@@ -116,7 +117,7 @@ class Summary:
                 hour.ended[stage.state] += 1
             if stage.state is RunState.FAILED:
                 self._response.dead_letter_count += 1
-        elif stage.lease is not None:
+        elif stage.state is RunState.LEASED:
             self._response.running_count += 1
         else:
             self._queue_waiting[run.template.queue] += 1

@@ -15,6 +15,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules import brakes, holds, limits, needs
 from tocsin_node.core.store.access import missing_grant
+from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
@@ -128,11 +129,19 @@ class Diagnosis:
 
     def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
         """Groups a job's waiting runs. Runs triggered for later count only once stranded."""
-        state, routes = self._state, dict[Route, _Waiting]()
-        own = state.run_indexes.get(job.name)
-        if own is None or not (own.pending or len(own.active) > own.held):
-            return routes
+        own = self._state.run_indexes.get(job.name)
+        if own is None:
+            return {}
         uniform = not own.outdated and current[:2] == (job.template.queue, job.template.handler)
+        routes = self._routes(own, current, uniform=uniform)
+        if own.children is not None:
+            routes |= self._routes(own.children, current, uniform=uniform)
+        return routes
+
+    def _routes(self, own: RunIndex, current: Route, *, uniform: bool) -> dict[Route, _Waiting]:
+        state, routes = self._state, dict[Route, _Waiting]()
+        if not (own.pending or len(own.active) > own.held):
+            return routes
         most = 4 * EXAMPLES if uniform else RUNS_MAX
         active = own.active if len(own.active) > own.held else ()
         newest = islice(reversed(own.pending), len(own.pending) > most)
@@ -141,7 +150,7 @@ class Diagnosis:
             route = run.template.queue, run.template.handler, features.required_by(run)
             origin = run.origin
             is_later = origin.is_deferred and origin.due_time_ms > self._now_ms
-            if run.stage.lease is not None or (is_later and route[:2] == current[:2]):
+            if run.state is RunState.LEASED or (is_later and route[:2] == current[:2]):
                 continue
             if (waiting := routes.get(route)) is None:
                 waiting = routes[route] = _Waiting(since_ms=min(origin.due_time_ms, self._now_ms))

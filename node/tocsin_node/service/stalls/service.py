@@ -75,7 +75,8 @@ class Stalls(ServiceBase):
         require_job(state, name)
         self._require_schema(commands.MoveRuns.schema)
         own, outdated = state.run_indexes.get(name), list[str]()
-        names = [*own.active, *own.pending] if own is not None and own.outdated else []
+        indexes = filter(None, (own, own.children)) if own is not None and own.outdated else ()
+        names = [run for each in indexes for run in (*each.active, *each.pending)]
         async for part in self._slices.begin().parts(names):
             outdated += [run for run in part if is_outdated(state, run)]
             if len(outdated) > MOVES_MAX:

@@ -7,7 +7,7 @@ from heapq import nsmallest
 from itertools import islice
 
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import ScopeKind, namespace_of
+from tocsin_node.core.model import CHILD_MARK, ScopeKind, namespace_of
 from tocsin_node.core.rules import limits
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.paused_restore import PAUSE_NOTE
@@ -51,7 +51,7 @@ def _waiting_or_paused(state: State, names: SortedNames) -> Iterator[str | None]
     if len(few) + len(state.pauses) <= COPY_MAX:
         yield from list(state.pauses)
         for own in list(few.values()):
-            yield own.name if own.pending or own.active else None
+            yield own.name.removesuffix(CHILD_MARK) if own.pending or own.active else None
         return
     batch = names.after("", most=NAMES_PER_STEP)
     while batch:

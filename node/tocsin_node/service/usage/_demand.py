@@ -92,6 +92,8 @@ class Backlog:
         ready = self.ready[spec.queue]  # lists the queue even if all its runs are held back
         if lease.not_ready(state, own, run, now_ms) is not None:
             return
+        if spec.fan_out is not None and (run.is_parent or spec.is_each_host):
+            return  # more workers would not help
         is_alone = not spec.concurrency_key and len(own.pending) + len(own.active) == 1
         if is_alone or _take_room(state, own, run, taken):
             ready[namespace] = ready.get(namespace, 0) + 1
@@ -99,7 +101,8 @@ class Backlog:
 
 def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> bool:
     """Whether a run's job and concurrency key admit it beside the runs counted so far."""
-    most = own.max_held if run.template.overlap is Overlap.ALLOW else 1
+    may_overlap = run.template.overlap is Overlap.ALLOW or run.origin.child is not None
+    most = own.max_held if may_overlap else 1
     rooms = {own.scope: most - own.held} if most else {}
     key = key_scope(run.job, run.template)
     if key is not None and (most := limits.most_held(state, run, key)):

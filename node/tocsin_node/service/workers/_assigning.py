@@ -58,6 +58,8 @@ def put_assignments(
         wire = frame.groups.add(common=common)
         wire.runs.extend([run.name for run in members])
         wire.job_uids.extend([run.uid for run in members])
+        if first.origin.child is not None:
+            wire.part_indexes.extend([run.part_index for run in members])
         if any(payloads):
             wire.payloads.extend(payloads)
         if in_columns and len(group) > 1:
@@ -98,6 +100,8 @@ def _put_items(
         item.MergeFrom(common)
         item.lease.run = run.name
         item.payload = payload
+        if run.origin.child is not None:
+            item.part_index = run.part_index
         item.idempotency_key = f"{run.name}#{run.uid}"
 
 
@@ -139,6 +143,7 @@ def _said_of(origin: Origin, stage: RunProgress) -> tuple[object, ...]:
         origin.inherited,
         origin.event,
         origin.trace,
+        origin.child and (origin.child.count, origin.child.host),
     )
 
 
@@ -161,6 +166,8 @@ def _common(spec: JobSpec, origin: Origin, stage: RunProgress) -> worker_pb2.Ass
     _convert.put_time(common.due_time, origin.due_time_ms)
     if origin.event is not None:
         _convert.event(common.event, origin.event)
+    if origin.child is not None:
+        common.part_count, common.host = origin.child.count, origin.child.host
     if origin.trace is not None:
         common.traceparent, common.tracestate = origin.trace
     return common

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import Violations
+from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
+from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Session, WorkerStream
 from tocsin_node.service.workers._reports import (
     RUN_NAME_LENGTH_MAX,
@@ -13,6 +15,7 @@ from tocsin_node.service.workers._reports import (
 
 NAME_LENGTH_MAX = 128
 QUEUES_MAX = 1_000
+HOST_QUEUES_MAX = 16
 HANDLERS_MAX = 1_000
 SLOTS_MAX = 10_000
 FEATURES_MAX = 64
@@ -52,6 +55,11 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
     else:
         for name in hello.features:
             check_name(faults, "hello.features", name)
+    if hello.host and not CHILD_NAME.fullmatch(hello.host):
+        faults.expected("hello.host", hello.host, CHILD_NAME_ALLOWED)
+    if hello.host and len(queues) > HOST_QUEUES_MAX:
+        allowed = f"at most {HOST_QUEUES_MAX} for a worker with a host name"
+        faults.expected("hello.queues", f"{len(queues)} names", allowed)
     if hello.sdk:
         check_name(faults, "hello.sdk", hello.sdk)
     _check_labels(faults, hello.labels)
@@ -65,7 +73,8 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
         sdk=hello.sdk,
         labels=dict(hello.labels),
         stream=stream,
-        features=frozenset(hello.features),
+        features=frozenset(name for name in hello.features if not name.startswith(HOST_PREFIX)),
+        host=hello.host,
         last_heartbeat_time_ms=now_ms,
     )
 

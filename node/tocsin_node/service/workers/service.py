@@ -15,6 +15,7 @@ from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
     drained,
@@ -129,6 +130,17 @@ class WorkerService:
         )
         return worker_pb2.DrainWorkerResponse(workers=map(_proto_worker, workers))
 
+    async def ListHosts(  # noqa: N802
+        self, request: worker_pb2.ListHostsRequest, context: CallContext
+    ) -> worker_pb2.ListHostsResponse:
+        return await _hosts.list_hosts(self.replica, self.dispatcher.sessions, request, context)
+
+    async def RemoveHost(  # noqa: N802
+        self, request: worker_pb2.RemoveHostRequest, context: CallContext
+    ) -> worker_pb2.RemoveHostResponse:
+        await _hosts.remove_host(self.replica, self.dispatcher.sessions, request, context)
+        return worker_pb2.RemoveHostResponse()
+
     def leads(self) -> bool:
         """Whether sessions begin here: the node serves as leader and its loops run."""
         return self.replica.engine.is_serving and self.dispatcher.started
@@ -158,6 +170,7 @@ def _proto_worker(worker: WorkerInfo) -> worker_pb2.Worker:
         draining=worker.draining,
         sdk=worker.sdk,
         labels=dict(worker.labels),
+        host=worker.host,
     )
     _convert.put_time(proto.last_heartbeat_time, worker.last_heartbeat_time_ms)
     return proto

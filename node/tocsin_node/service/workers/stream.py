@@ -34,6 +34,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._assigning import put_assignments
 from tocsin_node.service.workers._checkpoints import Checkpoints
 from tocsin_node.service.workers._drains import (
@@ -346,6 +347,8 @@ class SessionStream:
             spoken_for = [False] * len(hello.held)
         else:
             spoken_for = service.leases.renew(map(_named, hello.held), hello.instance_id)
+        if session.host:
+            await _hosts.join(service.replica, session, caller.name)
         await service.leases.confirm()
         await service.time_slice.admit()
         if not service.leads() or self._ended:

@@ -1,0 +1,96 @@
+"""Validates `parts`, `each_host` and their options, and the names and labels of hosts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from tocsin.v1 import job_pb2
+from tocsin_node.admission.errors import Violations
+from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED, duration_ms
+from tocsin_node.core.model import CHILDREN_MAX, DAY_MS, SECOND_MS, FanOut
+
+NAMES_MAX = 1_000
+PART_CHARS_MAX = 63
+SELECTOR_MAX = 32
+HOST_WAIT_MS = 600_000
+_LABEL = re.compile(r"[A-Za-z0-9._/:-]{1,63}")
+
+
+def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int) -> FanOut | None:
+    """None for a job whose runs have no children."""
+    has_parts, has_hosts = job.HasField("parts"), job.HasField("each_host")
+    has_wait = bool(job.host_wait.seconds or job.host_wait.nanos)
+    if has_wait and not has_hosts:
+        faults.add(f"{field}.host_wait", "applies only with each_host")
+    for name in ("max_parallel", "tolerate"):
+        if not 0 <= (value := getattr(job, name)) <= CHILDREN_MAX:
+            faults.expected(f"{field}.{name}", value, f"0 to {CHILDREN_MAX}")
+        elif value and not (has_parts or has_hosts):
+            faults.add(f"{field}.{name}", "applies only with parts or each_host")
+    if not (has_parts or has_hosts):
+        return None
+    _check_conflicts(job, field, faults)
+    limits = FanOut(max_parallel=job.max_parallel, tolerate=job.tolerate)
+    if has_parts:
+        count, names = _parts(job.parts, f"{field}.parts", faults)
+        if job.tolerate >= count > 0:
+            faults.expected(f"{field}.tolerate", job.tolerate, f"less than the {count} parts")
+        return replace(limits, count=count, names=names)
+    wait_ms = HOST_WAIT_MS
+    if has_wait:
+        where = f"{field}.host_wait"
+        wait_ms = duration_ms(job.host_wait, where, faults, least=SECOND_MS, most=31 * DAY_MS)
+    labels = _selector(job.each_host.labels, f"{field}.each_host.labels", faults)
+    return replace(limits, labels=labels, host_wait_ms=wait_ms, jitter_ms=jitter_ms)
+
+
+def _check_conflicts(job: job_pb2.Job, field: str, faults: Violations) -> None:
+    if job.HasField("parts") and job.HasField("each_host"):
+        faults.add(f"{field}.each_host", "set either parts or each_host")
+    if job.HasField("notify"):
+        faults.add(f"{field}.notify", "a subscription cannot have parts or each_host")
+    if job.start_deadline.seconds or job.start_deadline.nanos:
+        advice = "use finish_within, or host_wait for a host that is away"
+        faults.add(f"{field}.start_deadline", f"does not apply with parts or each_host; {advice}")
+    if job.max_concurrent_runs and job.HasField("each_host"):
+        faults.add(
+            f"{field}.max_concurrent_runs", "does not apply with each_host; use max_parallel"
+        )
+
+
+def _parts(parts: job_pb2.Parts, field: str, faults: Violations) -> tuple[int, tuple[str, ...]]:
+    if not parts.names:
+        if not 1 <= parts.count <= CHILDREN_MAX:
+            faults.expected(f"{field}.count", parts.count, f"1 to {CHILDREN_MAX}, or names")
+        return parts.count, ()
+    if parts.count:
+        faults.add(field, "set either count or names")
+    if len(parts.names) > NAMES_MAX:
+        faults.expected(f"{field}.names", f"{len(parts.names)} names", f"at most {NAMES_MAX}")
+        return 0, ()
+    seen = set()
+    for at, name in enumerate(parts.names):
+        if not CHILD_NAME.fullmatch(name) or len(name) > PART_CHARS_MAX:
+            allowed = CHILD_NAME_ALLOWED.replace("128", str(PART_CHARS_MAX))
+            faults.expected(f"{field}.names[{at}]", name, allowed)
+        elif name in seen:
+            faults.expected(f"{field}.names[{at}]", name, "each name once")
+        seen.add(name)
+    return len(parts.names), tuple(parts.names)
+
+
+def _selector(
+    labels: Mapping[str, str], field: str, faults: Violations
+) -> tuple[tuple[str, str], ...]:
+    if len(labels) > SELECTOR_MAX:
+        faults.expected(field, f"{len(labels)} labels", f"at most {SELECTOR_MAX}")
+        return ()
+    pairs = tuple(sorted(labels.items()))
+    for key, value in pairs:
+        if not (_LABEL.fullmatch(key) and _LABEL.fullmatch(value)):
+            allowed = "keys and values of 1 to 63 of A-Z a-z 0-9 . _ / : -"
+            faults.expected(field, f"{key}={value}", allowed)
+    return pairs

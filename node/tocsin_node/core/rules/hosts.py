@@ -1,0 +1,150 @@
+"""The roster of hosts, and the times that a host has missed."""
+
+from __future__ import annotations
+
+import hashlib
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import HostsAbsent, JoinHost, RemoveHost
+from tocsin_node.core.model import CHILDREN_MAX, Host, Missed, Origin, Run, changed
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+ROSTER_MAX = 50_000  # a host counts once for each of its queues
+
+
+def join(state: State, command: JoinHost) -> Result:
+    if (refused := cannot_join(state, command)) is not None:
+        return refused
+    for queue in command.queues:
+        host = state.roster.hosts.get((queue, command.name))
+        host = host or Host(queue, command.name, state.time_ms)
+        changes = {"principal": command.principal or host.principal, "labels": command.labels}
+        state.roster.put(replace(host, revision=state.index, absent_since_ms=0, **changes))
+    return Applied()
+
+
+def cannot_join(state: State, command: JoinHost) -> Rejected | None:
+    roster, added = state.roster, 0
+    for queue in command.queues:
+        host = roster.hosts.get((queue, command.name))
+        if host is None:
+            added += 1
+            if len(roster.by_queue.get(queue, ())) >= CHILDREN_MAX:
+                return Rejected(Reason.QUOTA_EXCEEDED, f"queue {queue} has {CHILDREN_MAX} hosts")
+        elif host.principal and command.principal not in ("", host.principal):
+            return Rejected(
+                Reason.HOST_TAKEN,
+                f"host {host.name} of queue {queue} belongs to another principal; choose another "
+                f"name, or ask an admin to run: tocsin host remove {host.name} --queue {queue}",
+            )
+    if len(roster.hosts) + added > ROSTER_MAX:
+        return Rejected(Reason.QUOTA_EXCEEDED, f"the roster is at its limit of {ROSTER_MAX} hosts")
+    return None
+
+
+def mark_absent(state: State, command: HostsAbsent) -> Result:
+    for key in command.hosts:
+        host = state.roster.hosts.get(key)
+        if host is None or host.revision > command.seen_index:
+            continue
+        if command.remove:
+            state.roster.drop(host)
+        elif not host.absent_since_ms:
+            state.roster.put(replace(host, absent_since_ms=state.time_ms, revision=state.index))
+    return Applied()
+
+
+def remove(state: State, command: RemoveHost) -> Result:
+    if (known := checks.known_request(state, command.request, {}, "")) is not None:
+        return known
+    if not (found := named(state, command.name, command.queue)):
+        where = f"queue {command.queue}" if command.queue else "the roster"
+        message = f"no host {command.name} in {where}"
+        return Rejected(Reason.HOST_NOT_FOUND, message, {"host": command.name})
+    for host in found:
+        state.roster.drop(host)
+    checks.remember(state, command.request, command.name)
+    return Applied()
+
+
+def named(state: State, name: str, queue: str) -> list[Host]:
+    """The records of a host in one queue, or in all if `queue` is empty."""
+    keys = [(each, name) for each in ([queue] if queue else state.roster.by_queue)]
+    return list(filter(None, map(state.roster.hosts.get, keys)))
+
+
+def matching(
+    state: State, queue: str, labels: tuple[tuple[str, str], ...], joined_by_ms: int
+) -> tuple[str, ...]:
+    """The sorted names of the hosts that have these labels."""
+    wanted = frozenset(labels)
+    return tuple(
+        sorted(
+            host.name
+            for host in state.roster.by_queue.get(queue, {}).values()
+            if host.join_time_ms <= joined_by_ms and (not wanted or wanted.issubset(host.labels))
+        )
+    )
+
+
+def jitter_ms(job: str, host: str, window_ms: int) -> int:
+    if not window_ms:
+        return 0
+    digest = hashlib.blake2b(f"{job}@{host}".encode(), digest_size=8).digest()
+    return int.from_bytes(digest, "big") % window_ms
+
+
+def child_origin(state: State, parent: Run, host: Host, origin: Origin) -> Origin:
+    """Gives a scheduled child its host's jitter, and the times that its host has missed."""
+    fan_out = parent.template.fan_out
+    if fan_out is None or origin.child is None or not origin.child.on_schedule:
+        return origin
+    delay_ms = jitter_ms(parent.job, host.name, fan_out.jitter_ms)
+    origin = replace(origin, due_time_ms=origin.due_time_ms + delay_ms)
+    missed = _missed(host, parent)
+    if missed is None or missed.from_ms >= (origin.covers_from_ms or 0):
+        return origin
+    state.roster.put(replace(host, missed=tuple(m for m in host.missed if m is not missed)))
+    return _covering(origin, missed)
+
+
+def _missed(host: Host, run: Run) -> Missed | None:
+    return next((m for m in host.missed if (m.job, m.uid) == (run.job, run.uid)), None)
+
+
+def _covering(origin: Origin, missed: Missed) -> Origin:
+    from_ms = min(missed.from_ms, origin.covers_from_ms or 0)
+    return replace(origin, covers_from_ms=from_ms, covers_count=origin.covers_count + missed.count)
+
+
+def is_on_schedule(run: Run) -> bool:
+    return run.origin.child is not None and run.origin.child.on_schedule
+
+
+def hand_over(state: State, run: Run) -> None:
+    """Leaves the times of a child that is about to end to the next child on its host."""
+    child = run.origin.child
+    if child is None or not child.on_schedule:
+        return
+    missed = Missed(run.job, run.uid, run.covers_from_ms or 0, run.covers_count)
+    later = [
+        other
+        for other in map(state.runs.__getitem__, state.families.lanes[run.job, child.host])
+        if is_on_schedule(other)
+        and not other.last_token
+        and (other.nominal_time_ms or 0) > (run.nominal_time_ms or 0)
+    ]
+    if later:
+        heir = min(later, key=lambda other: other.nominal_time_ms or 0)
+        heir = replace(heir, origin=_covering(heir.origin, missed))
+        put_run(state, changed(heir, revision=state.index))
+    elif (host := state.roster.hosts.get((run.template.queue, child.host))) is not None:
+        if (old := _missed(host, run)) is not None:
+            from_ms = min(old.from_ms, missed.from_ms)
+            missed = replace(missed, from_ms=from_ms, count=old.count + missed.count)
+        others = (m for m in host.missed if m.job != run.job and state.job(m.job) is not None)
+        state.roster.put(replace(host, missed=(*others, missed)))

@@ -1,0 +1,179 @@
+"""Starts parents, and creates or ends their children in bounded steps.
+
+The leader only asks for a parent's next step. What the step does follows from the state.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import AdvanceParent, EndChildren
+from tocsin_node.core.job_traits import same_execution
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    Cause,
+    Child,
+    Family,
+    FanOut,
+    Origin,
+    Run,
+    RunProgress,
+    RunState,
+    changed,
+    namespace_of,
+)
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import capacity, checks, children, hosts, lease, runs
+from tocsin_node.core.store.runs import put_run, release_version, use_version
+from tocsin_node.core.store.state import State
+
+STEP = 500  # children that one command creates or cancels
+STARTED_MAX = 1_000  # parents of one job
+_ON_SCHEDULE = frozenset({Cause.SCHEDULE, Cause.MISFIRE})
+
+
+def cannot_start(state: State, run: Run, now_ms: int) -> Rejected | None:
+    """Why a waiting parent cannot start now. Queue and key limits apply to its children."""
+    own = state.run_indexes[run.job]
+    if (refused := lease.not_ready(state, own, run, now_ms)) is not None:
+        return refused
+    if own.held >= (most := min(own.max_held or STARTED_MAX, STARTED_MAX)):
+        why = f"job {run.job} is at its concurrency limit of {most}"
+        return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
+    return None
+
+
+def step_size(state: State, parent: Run) -> int:
+    """At most how many children the next step of a started parent changes; 0 if it has no step."""
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has not started"
+    if parent.cancel_requested:
+        return min(STEP, family.count - family.swept)
+    if family.created == family.count:
+        return 0
+    namespace = namespace_of(parent.job)
+    room = capacity.room(state, shares.PENDING_RUNS, namespace)
+    own = capacity.share(state, shares.PENDING_RUNS, namespace)
+    if own.quota:
+        room = min(room, own.quota - own.held)
+    # One child at a time is always allowed, or waiting parents could fill the limit for ever.
+    return min(STEP, family.count - family.created, max(room, 0 if family.unfinished else 1))
+
+
+def advance(state: State, command: AdvanceParent) -> Result:
+    parent = state.runs.get(command.run)
+    if parent is None or not parent.is_parent:
+        return checks.no_run(command.run)
+    if parent.name in state.families.orphans:
+        return Applied()  # each entry evicts some children of an earlier run of this name
+    if parent.state is not RunState.LEASED:
+        if (refused := cannot_start(state, parent, state.time_ms)) is not None:
+            return refused
+        parent = runs.start_parent(state, parent, parent.stage.family or _family(state, parent))
+    size = step_size(state, parent)
+    if parent.cancel_requested:
+        _cancel_step(state, parent, size)
+    else:
+        _create_step(state, parent, size)
+    return Applied()
+
+
+def _fan_out(parent: Run) -> FanOut:
+    assert parent.template.fan_out is not None, f"{parent.name} is no parent"
+    return parent.template.fan_out
+
+
+def _is_on_schedule(parent: Run) -> bool:
+    return parent.cause in _ON_SCHEDULE and not parent.hand_retry_count
+
+
+def _family(state: State, parent: Run) -> Family:
+    fan_out, targets = _fan_out(parent), tuple[str, ...]()
+    if not fan_out.count:
+        joined_by_ms = parent.covers_to_ms if _is_on_schedule(parent) else parent.ready_time_ms
+        targets = hosts.matching(state, parent.template.queue, fan_out.labels, joined_by_ms or 0)
+    count = fan_out.count or len(targets)
+    return Family(count, bytes((count + 7) // 8), targets)
+
+
+def _label(parent: Run, family: Family, index: int) -> str:
+    names = family.hosts or _fan_out(parent).names
+    return names[index] if names else str(index)
+
+
+def _create_step(state: State, parent: Run, size: int) -> None:
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has not started"
+    shared = replace(
+        parent.origin,
+        cause=Cause.CHILD,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        payload=None,  # read from the parent, so that it is stored once
+        child=Child(parent.name, family.count),
+    )
+    stage = RunProgress(
+        state.index, ready_time_ms=state.time_ms, hand_retry_count=parent.hand_retry_count
+    )
+    is_named, made = bool(_fan_out(parent).names), 0
+    for index in range(family.created, family.created + size):
+        if family.succeeded and children.is_done(family, index):
+            continue
+        label, origin, first = _label(parent, family, index), shared, stage
+        if family.hosts:
+            host = state.roster.hosts.get((parent.template.queue, label))
+            if host is None:
+                continue  # it has left the roster, so it is no longer required
+            child = Child(parent.name, family.count, index, label, _is_on_schedule(parent))
+            origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
+            if origin.due_time_ms > state.time_ms:
+                first = replace(stage, ready_time_ms=origin.due_time_ms)
+        elif is_named:
+            origin = replace(shared, child=Child(parent.name, family.count, index))
+        _put_child(state, parent, f"{parent.name}{CHILD_MARK}{label}", origin, first)
+        made += 1
+    family = replace(family, created=family.created + size, unfinished=family.unfinished + made)
+    runs.settle(state, children.with_family(state, parent, family))
+
+
+def _put_child(state: State, parent: Run, name: str, origin: Origin, stage: RunProgress) -> None:
+    run = Run(name, parent.job, parent.uid, parent.version, origin, stage, parent.template)
+    use_version(state, run)
+    if (old := state.runs.get(name)) is not None:
+        is_alike = same_execution(state.spec_of(old), state.spec_of(parent))
+        stage = replace(runs.anew(state, old).stage, checkpoint=old.checkpoint if is_alike else b"")
+        run = replace(run, origin=replace(old.origin, child=origin.child), stage=stage)
+        release_version(state, old)
+    put_run(state, run)
+
+
+def _cancel_step(state: State, parent: Run, size: int) -> None:
+    family = parent.stage.family
+    assert family is not None, f"{parent.name} has not started"
+    swept = replace(family, swept=family.swept + size)
+    put_run(state, changed(parent, family=swept, revision=state.index))
+    for index in range(family.swept, family.swept + size):
+        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(parent, family, index)}")
+        if run is not None and not checks.ended(run):
+            runs.cancel(state, run, parent.reason)
+
+
+def end_children(state: State, command: EndChildren) -> Result:
+    """Yields how many it ended. A child that has changed since the leader looked is left alone."""
+    count = 0
+    for name in command.runs:
+        run = state.runs.get(name)
+        if run is None or run.origin.child is None or checks.ended(run):
+            continue
+        if run.revision > command.seen_index or (run.lease and command.hand_over):
+            continue
+        if command.hand_over:
+            hosts.hand_over(state, run)
+        if command.fail:
+            when = {"now_ms": state.time_ms, "index": state.index}
+            runs.settle(state, lease.finish(run, RunState.FAILED, reason=command.reason, **when))
+        else:
+            runs.cancel(state, run, command.reason)
+        count += 1
+    return Applied(count)

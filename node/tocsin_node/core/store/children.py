@@ -1,0 +1,74 @@
+"""The roster of hosts, and the indexes over parents and their children."""
+
+from __future__ import annotations
+
+from tocsin_node.core.model import Host, Run
+from tocsin_node.core.store.run_index import OrderedSet
+
+Lane = tuple[str, str]  # job, host
+
+
+class Roster:
+    """The hosts of each queue. It is replicated."""
+
+    __slots__ = ("by_queue", "hosts")
+
+    def __init__(self) -> None:
+        self.hosts: dict[tuple[str, str], Host] = {}  # by queue and name
+        self.by_queue: dict[str, dict[str, Host]] = {}
+
+    def put(self, host: Host) -> None:
+        self.hosts[host.queue, host.name] = host
+        self.by_queue.setdefault(host.queue, {})[host.name] = host
+
+    def drop(self, host: Host) -> None:
+        del self.hosts[host.queue, host.name], self.by_queue[host.queue][host.name]
+        if not self.by_queue[host.queue]:
+            del self.by_queue[host.queue]
+
+
+class Families:
+    """Indexes that follow from the runs.
+
+    Attributes:
+        children: the stored children of each parent, in order of creation.
+        orphans: evicted parents whose children are still stored.
+        lanes: the unfinished children of a job on a host, in no defined order.
+        started: parents that have started and not ended.
+        ended: those that the current entry has ended.
+    """
+
+    __slots__ = ("children", "ended", "lanes", "orphans", "started")
+
+    def __init__(self) -> None:
+        self.children: dict[str, OrderedSet] = {}
+        self.orphans: OrderedSet = {}
+        self.lanes: dict[Lane, OrderedSet] = {}
+        self.started: OrderedSet = {}
+        self.ended: list[Run] = []
+
+    def put_child(self, run: Run) -> None:
+        """Indexes a new or changed child."""
+        child = run.origin.child
+        assert child is not None, f"{run.name} is no child"
+        self.children.setdefault(child.parent, {})[run.name] = None
+        if not child.host:
+            return
+        key = run.job, child.host
+        if run.stage.end_time_ms is None:
+            self.lanes.setdefault(key, {})[run.name] = None
+        elif (lane := self.lanes.get(key)) is not None:
+            lane.pop(run.name, None)
+            if not lane:
+                del self.lanes[key]
+
+    def drop(self, run: Run) -> None:
+        """Follows the eviction of a parent or a child."""
+        if (child := run.origin.child) is None:
+            if run.name in self.children:
+                self.orphans[run.name] = None
+            return
+        del self.children[child.parent][run.name]
+        if not self.children[child.parent]:
+            del self.children[child.parent]
+            self.orphans.pop(child.parent, None)

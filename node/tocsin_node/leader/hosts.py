@@ -1,0 +1,191 @@
+"""Follows which hosts are absent, and applies `host_wait` and the overlap policy on each host."""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
+from tocsin_node.core.model import Overlap, Run, RunState
+from tocsin_node.core.rules import hosts
+from tocsin_node.core.rules.children import HOST_ABSENT
+from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
+from tocsin_node.leader.dispatch.sessions import Sessions
+from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
+from tocsin_node.replica import Changes, Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+GRACE_MS = 5_000  # without a session, as after an election, before a host is absent
+PAUSE_MS = 50  # after a pass, so that a burst of changes costs one more
+BATCH_MAX = 250
+
+log = logging.getLogger(__name__)
+
+
+class _End(NamedTuple):
+    """The arguments of `EndChildren`."""
+
+    reason: str
+    fail: bool = False
+    hand_over: bool = False
+
+
+_ABSENT = _End(f"{HOST_ABSENT}: no worker on this host could take the run", True, True)
+_SKIPPED = _End("skipped: an earlier run on this host had not finished")
+_COVERED = _End("coalesced: the next run on this host covers it", hand_over=True)
+
+
+class Hosts(LeaderLoop):
+    """The hosts of one replica while its node leads.
+
+    Attributes:
+        next_ms: when the last pass expected something to be due (UTC milliseconds).
+    """
+
+    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+        super().__init__("hosts")
+        self._replica, self._sessions = replica, sessions
+        self._unseen: dict[tuple[str, str], int] = {}  # since when they have had no session
+        self._begun_ms = 0  # of the first pass of this term
+        self.next_ms: int | None = None
+        sessions.on_hosts = self._wake.set
+        replica.subscribe(self._on_changes)
+
+    def _on_start(self) -> None:
+        self._unseen, self._begun_ms = {}, 0
+
+    def _on_changes(self, changes: Changes) -> None:
+        if self._loop is None or not changes.state.families.lanes:
+            return
+        if any(run.origin.child and run.origin.child.host for run in changes.waiting):
+            self._wake.set()
+
+    async def _pass(self) -> None:
+        state, clock = self._replica.state, self._replica.clock
+        if not (state.roster.hosts or state.families.lanes or self._sessions.by_host):
+            self.next_ms = None
+            await self._wake.wait(None)
+            return
+        self.next_ms, time_slice = None, TimeSlice(clock)
+        if clock.is_known and state.schema >= JoinHost.schema:
+            self._begun_ms = self._begun_ms or clock.now_ms()
+            self._check_sessions()
+            changed = await self._check_roster(time_slice)
+            if await self._check_lanes(time_slice) or changed:
+                return
+        sleep_ms = SLEEP_MS_MAX if self.next_ms is None else self.next_ms - clock.now_ms()
+        await self._wake.wait(max(PAUSE_MS, min(sleep_ms, SLEEP_MS_MAX)))
+
+    def _expect(self, time_ms: int) -> None:
+        self.next_ms = min(time_ms, self.next_ms or time_ms)
+
+    def _check_sessions(self) -> None:
+        """Makes a worker reconnect and join again, unless the roster has it as present."""
+        roster = self._replica.state.roster.hosts
+        for key, sessions in list(self._sessions.by_host.items()):
+            host = roster.get(key)
+            for session in list(sessions):
+                if host is None or host.absent_since_ms or not session.has_joined:
+                    self._sessions.detach(session)
+                    session.stream.redirect()
+
+    async def _check_roster(self, time_slice: TimeSlice) -> bool:
+        state, clock = self._replica.state, self._replica.clock
+        index, unseen = state.index, {}
+        absent: list[tuple[str, str]] = []
+        gone: list[tuple[str, str]] = []
+        async for part in time_slice.parts(list(state.roster.hosts.items())):
+            now_ms = clock.now_ms()
+            for key, host in part:
+                if key in self._sessions.by_host:
+                    continue
+                unseen[key] = self._unseen.get(key, now_ms)
+                due_ms = unseen[key] + GRACE_MS
+                if host.absent_since_ms:
+                    absence_ms = self._replica.config.scheduler.host_absence_ms
+                    due_ms = max(due_ms, host.absent_since_ms + absence_ms)
+                if due_ms > now_ms:
+                    self._expect(due_ms)
+                else:
+                    (gone if host.absent_since_ms else absent).append(key)
+        self._unseen = unseen
+        for keys, remove in (absent[:BATCH_MAX], False), (gone[:BATCH_MAX], True):
+            if keys:
+                await self._replica.execute(HostsAbsent(tuple(keys), index, remove), reserved=True)
+            for queue, name in keys:
+                what = "has left the roster" if remove else "is absent"
+                log.warning("host %s of queue %s %s", name, queue, what)
+        return bool(absent or gone)
+
+    async def _check_lanes(self, time_slice: TimeSlice) -> bool:
+        state = self._replica.state
+        index, count = state.index, 0
+        ends: defaultdict[tuple[str, _End], list[str]] = defaultdict(list)
+        for key in list(state.families.lanes):
+            lane = [state.runs[name] for name in state.families.lanes.get(key, ())]
+            for run, end in self._ends(key[1], lane):
+                ends[run.name.rpartition("@")[0], end].append(run.name)
+                count += 1
+                break  # it changes the others
+            if count >= BATCH_MAX:
+                break
+            await time_slice.pause_if_expired()
+        batch: list[Command] = [
+            EndChildren(tuple(names), index, *end) for (_, end), names in ends.items()
+        ]
+        if batch:
+            await self._replica.execute_many(batch, reserved=True)
+        return bool(batch)
+
+    def _ends(self, host: str, lane: list[Run]) -> Iterator[tuple[Run, _End]]:
+        """The children of one job on one host that must end now, the oldest first."""
+        now_ms = self._replica.clock.now_ms()
+        lane.sort(key=lambda run: (run.nominal_time_ms or 0, run.create_index, run.name))
+        queued = []  # scheduled, due and never started
+        for run in lane:
+            if hosts.is_on_schedule(run) and run.state is RunState.PENDING and not run.last_token:
+                if run.ready_time_ms <= now_ms:
+                    queued.append(run)
+                else:
+                    self._expect(run.ready_time_ms)
+        for run in lane:
+            since_ms = None if run.lease is not None else self._absent_since_ms(host, run)
+            if since_ms is None or run.template.fan_out is None:
+                continue
+            until_ms = max(since_ms, run.ready_time_ms) + run.template.fan_out.host_wait_ms
+            has_next = queued and (queued[-1].nominal_time_ms or 0) > (run.nominal_time_ms or 0)
+            if until_ms <= now_ms or not since_ms or (has_next and hosts.is_on_schedule(run)):
+                yield run, _ABSENT
+            self._expect(until_ms)
+        if queued and len(lane) > 1 and self._is_served(host, queued[-1]):
+            yield from _overlap_ends(lane, queued)
+
+    def _is_served(self, host: str, run: Run) -> bool:
+        sessions = self._sessions.by_host.get((run.template.queue, host), ())
+        return any(session.serves(run) for session in sessions)
+
+    def _absent_since_ms(self, name: str, run: Run) -> int | None:
+        """None if the host can take the run, or may be reconnecting. 0 if it has been removed."""
+        key = run.template.queue, name
+        host = self._replica.state.roster.hosts.get(key)
+        if host is None or host.absent_since_ms:
+            return host.absent_since_ms if host else 0
+        is_early = self._replica.clock.now_ms() < self._begun_ms + GRACE_MS
+        if is_early or key not in self._sessions.by_host or self._is_served(name, run):
+            return None
+        return run.ready_time_ms  # its workers lack the handler
+
+
+def _overlap_ends(lane: list[Run], queued: list[Run]) -> Iterator[tuple[Run, _End]]:
+    newest = queued[-1]
+    policy = newest.template.overlap
+    active = [run for run in lane if run.state is not RunState.PENDING]
+    if policy is Overlap.SKIP:
+        if active or len(queued) > 1:
+            yield newest, _SKIPPED
+    elif len(queued) > (QUEUE_ALL_MAX if policy in (Overlap.ALLOW, Overlap.QUEUE_ALL) else 1):
+        yield queued[-2], _COVERED
+    elif policy is Overlap.CANCEL_RUNNING:
+        yield from ((run, _End(REPLACED)) for run in active if not run.cancel_requested)
