@@ -8,6 +8,8 @@ from click.testing import CliRunner
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_words import document_of, dumped
 from tocsin.cli.worker import worker
+from tocsin.errors import ConfigError
+from tocsin.workers.kubernetes import connect
 
 CONTAINERS = "containers: [{name: a, image: b}]"
 
@@ -63,3 +65,19 @@ def test_the_worker_checks_its_options(option, message):
     result = CliRunner().invoke(worker, ["kubernetes", "--kube-namespace=a", option])
     assert result.exit_code == 2
     assert message in result.output
+
+
+NO_SERVER = """\
+current-context: a
+contexts: [{name: a, context: {cluster: a}}]
+clusters: [{name: a, cluster: {insecure-skip-tls-verify: false}}]
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "message"), [("", "cannot load"), ("[a", "cannot load"), (NO_SERVER, "no server")]
+)
+def test_an_unusable_kubeconfig_is_an_error(tmp_path, text, message):
+    (tmp_path / "config").write_text(text)
+    with pytest.raises(ConfigError, match=message):
+        connect("a", kubeconfig=tmp_path / "config")

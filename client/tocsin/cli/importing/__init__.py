@@ -9,6 +9,7 @@ from tocsin.cli._options import global_options
 
 _COMMANDS = {
     "celery": ("tocsin.cli.importing.celery", "Import the schedule of Celery beat."),
+    "kubernetes": ("tocsin.cli.importing.kubernetes", "Import Kubernetes CronJobs."),
     "systemd": ("tocsin.cli.importing.systemd", "Import systemd timers."),
 }
 

@@ -70,7 +70,7 @@ _OPTIONS = (
         show_default=True,
         help="Namespace for the jobs.",
     ),
-    click.option("--queue", type=_NAME, help="Queue for the jobs.  [default: default]"),
+    click.option("--queue", type=_NAME, help="Queue for the jobs."),
     click.option("--prefix", type=_NAME, metavar="TEXT", help="Prefix for job names."),
     click.option("--dry-run", is_flag=True, help="Print the report without writing files."),
     click.option("--force", is_flag=True, help="Replace job files that have other content."),

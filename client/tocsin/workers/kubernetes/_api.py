@@ -39,7 +39,7 @@ def connect(
     namespace: str, *, kubeconfig: Path | None, context: str | None = None, slots: int = 8
 ) -> Api:
     """Loads `kubeconfig`, or the pod's own service account if it is None. Raises ConfigError."""
-    settings = client.Configuration()
+    settings = client.Configuration(host="")  # not the default, which is localhost
     try:
         if kubeconfig is None:
             config.load_incluster_config(settings)  # type: ignore[no-untyped-call]
@@ -49,6 +49,8 @@ def connect(
             )
     except Exception as error:  # A malformed file raises almost anything.
         raise ConfigError(f"cannot load {kubeconfig or 'the pod credentials'}: {error}") from None
+    if not settings.host:
+        raise ConfigError(f"{kubeconfig} names no server for this context")
     settings.retries = False  # Only the caller knows which requests are safe to repeat.
     settings.connection_pool_maxsize = 4 * slots + 2
     return Api(client.ApiClient(settings), namespace)
