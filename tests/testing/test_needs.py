@@ -261,3 +261,14 @@ async def test_many_runs_are_released_in_bounded_steps(p):
     assert not any(run.awaits_needs for run in runs)
     revisions = [run.revision for run in runs]
     assert max(map(revisions.count, set(revisions))) <= 250
+
+
+async def test_the_repair_of_an_unmet_upstream_run_names_the_run_that_failed_first(p):
+    await p.job("a", "0 0 * * *")
+    await p.job("b", "0 0 * * *", Need("a", on_failure="fail"))
+    await p.job("c", "0 0 * * *", Need("b", on_failure="fail"))
+    await p.job("d", "0 0 * * *", "c")
+    p.broken.add("a 02 00:00")
+    await p.to("02 00:01")
+    repair = "run: tocsin run retry default/a/20270302T000000Z --downstream"
+    assert (await p.reason("d/20270302T000000Z")).endswith(repair)

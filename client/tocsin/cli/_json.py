@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from tocsin import access, calendar, diagnostics, types, usage
+from tocsin import access, calendar, diagnostics, graph, types, usage
 from tocsin._convert.params import to_param
 from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every
@@ -24,6 +24,7 @@ from tocsin.v1 import (
     cluster_pb2,
     fence_pb2,
     job_pb2,
+    overview_pb2,
     queue_pb2,
     run_pb2,
     usage_pb2,
@@ -45,6 +46,8 @@ MESSAGES: dict[type[object], type[Message]] = {
     calendar.CalendarWindow: calendar_pb2.CalendarWindow,
     calendar.WideChangeProgress: calendar_pb2.WideChangeProgress,
     diagnostics.Stall: job_pb2.Stall,
+    graph.GraphNode: overview_pb2.GraphNode,
+    graph.JobGraph: overview_pb2.JobGraph,
     types.After: job_pb2.After,
     types.Attempt: run_pb2.Attempt,
     types.AttemptDetails: run_pb2.AttemptDetails,

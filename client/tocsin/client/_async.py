@@ -16,6 +16,7 @@ from tocsin.client._access import AccessCalls
 from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
 from tocsin.client._fences import FenceCalls
+from tocsin.client._graph import GraphCalls
 from tocsin.client._jobs import JobCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
@@ -38,6 +39,7 @@ class AsyncClient(
     QueueCalls,
     UsageCalls,
     StallCalls,
+    GraphCalls,
     FenceCalls,
     WorkerCalls,
     ClusterCalls,

@@ -203,6 +203,7 @@ class Client:
     list_usage = _blocking(AsyncClient.list_usage)
     get_usage = _blocking(AsyncClient.get_usage)
     list_demand = _blocking(AsyncClient.list_demand)
+    job_graph = _blocking(AsyncClient.job_graph)
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
     get_demand = _blocking(AsyncClient.get_demand)

@@ -653,3 +653,198 @@ class GetTimelineResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetTimelineResponse: _TypeAlias = GetTimelineResponse  # noqa: Y015
+
+@_typing.final
+class GetJobGraphRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    LOCAL_TIME_FIELD_NUMBER: _builtins.int
+    MAX_JOBS_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    local_time: _builtins.str
+    """Instead of `time`, a local time as in `ExplainOccurrenceRequest`. If a clock change repeats it,
+    the first is taken.
+    """
+    max_jobs: _builtins.int
+    """How many of the nearest jobs to return, 1 to 500. If the job has downstream jobs, half are
+    reserved for them. Default: 100.
+    """
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """Chooses the job's newest nominal time up to this instant. Default: now."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        local_time: _builtins.str = ...,
+        max_jobs: _builtins.int = ...,
+        stale_ok: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["local_time", b"local_time", "max_jobs", b"max_jobs", "name", b"name", "stale_ok", b"stale_ok", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetJobGraphRequest: _TypeAlias = GetJobGraphRequest  # noqa: Y015
+
+@_typing.final
+class GetJobGraphResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GRAPH_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def graph(self) -> Global___JobGraph:
+        """The graph."""
+
+    def __init__(
+        self,
+        *,
+        graph: Global___JobGraph | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["graph", b"graph"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["graph", b"graph"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetJobGraphResponse: _TypeAlias = GetJobGraphResponse  # noqa: Y015
+
+@_typing.final
+class JobGraph(_message.Message):
+    """A job with its upstream and downstream jobs. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    PREVIOUS_TIME_FIELD_NUMBER: _builtins.int
+    NEXT_TIME_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The chosen job's full name."""
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """Its nominal time that the states are for, which it may inherit through `after`. Unset if no
+        schedule starts the job; each node then shows its newest run up to the requested time.
+        """
+
+    @_builtins.property
+    def previous_time(self) -> _timestamp_pb2.Timestamp:
+        """Its nominal time before `time`, if any."""
+
+    @_builtins.property
+    def next_time(self) -> _timestamp_pb2.Timestamp:
+        """Its nominal time after `time`, if any."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___GraphNode]:
+        """The jobs by level and name, so each follows its upstream jobs."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        previous_time: _timestamp_pb2.Timestamp | None = ...,
+        next_time: _timestamp_pb2.Timestamp | None = ...,
+        nodes: _abc.Iterable[Global___GraphNode] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["next_time", b"next_time", "previous_time", b"previous_time", "time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "next_time", b"next_time", "nodes", b"nodes", "previous_time", b"previous_time", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JobGraph: _TypeAlias = JobGraph  # noqa: Y015
+
+@_typing.final
+class GraphNode(_message.Message):
+    """One job of a graph. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    NEEDS_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    SUCCEEDED_COUNT_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    OMITTED_COUNT_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    level: _builtins.int
+    """0 without an upstream job in the graph, otherwise one more than the highest of those."""
+    state: _builtins.str
+    """The first of these that one of its matching times has: `failed`, `cancelled`, `missed`,
+    `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs), `pending`, `unknown`,
+    `not_due`, `succeeded` or `excluded`. Otherwise `no_run`.
+    """
+    count: _builtins.int
+    """How many times match. At most 2,000 are examined for a job, and 50,000 for the graph."""
+    succeeded_count: _builtins.int
+    """How many of them have succeeded."""
+    truncated: _builtins.bool
+    """More times match than were examined. The state is then never `succeeded`."""
+    run: _builtins.str
+    """The first run in that state, among the job's newest 2,000. Empty if several times all succeeded."""
+    reason: _builtins.str
+    """What that run waits for, or which need it failed for. Empty unless the caller may view all the
+    jobs that it needs.
+    """
+    omitted_count: _builtins.int
+    """Its direct upstream or downstream jobs that `max_jobs` left out."""
+    @_builtins.property
+    def needs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The jobs in the graph that it needs."""
+
+    @_builtins.property
+    def after(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The jobs in the graph that it runs after."""
+
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The earliest matching time."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The latest matching time."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        level: _builtins.int = ...,
+        needs: _abc.Iterable[_builtins.str] | None = ...,
+        after: _abc.Iterable[_builtins.str] | None = ...,
+        state: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        count: _builtins.int = ...,
+        succeeded_count: _builtins.int = ...,
+        truncated: _builtins.bool = ...,
+        run: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        omitted_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "count", b"count", "from_time", b"from_time", "job", b"job", "level", b"level", "needs", b"needs", "omitted_count", b"omitted_count", "reason", b"reason", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "to_time", b"to_time", "truncated", b"truncated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GraphNode: _TypeAlias = GraphNode  # noqa: Y015

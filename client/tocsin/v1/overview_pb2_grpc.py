@@ -56,6 +56,11 @@ class OverviewServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_overview__pb2.GetTimelineRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetTimelineResponse.FromString,
                 _registered_method=True)
+        self.GetJobGraph = channel.unary_unary(
+                '/tocsin.v1.OverviewService/GetJobGraph',
+                request_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
+                _registered_method=True)
 
 
 class OverviewServiceServicer(object):
@@ -91,6 +96,14 @@ class OverviewServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetJobGraph(self, request, context):
+        """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
+        one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_OverviewServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -113,6 +126,11 @@ def add_OverviewServiceServicer_to_server(servicer, server):
                     servicer.GetTimeline,
                     request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetTimelineRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_overview__pb2.GetTimelineResponse.SerializeToString,
+            ),
+            'GetJobGraph': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetJobGraph,
+                    request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -225,6 +243,33 @@ class OverviewService(object):
             '/tocsin.v1.OverviewService/GetTimeline',
             tocsin_dot_v1_dot_overview__pb2.GetTimelineRequest.SerializeToString,
             tocsin_dot_v1_dot_overview__pb2.GetTimelineResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetJobGraph(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.OverviewService/GetJobGraph',
+            tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
+            tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -43,6 +43,10 @@ class OverviewServiceStub:
     """Finds jobs by text, and returns them with their recent runs."""
     GetTimeline: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetTimelineRequest, _overview_pb2.GetTimelineResponse]
     """Lists a job's past occurrences individually."""
+    GetJobGraph: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetJobGraphRequest, _overview_pb2.GetJobGraphResponse]
+    """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
+    one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+    """
 
 @_typing.type_check_only
 class OverviewServiceAsyncStub(OverviewServiceStub):
@@ -59,6 +63,10 @@ class OverviewServiceAsyncStub(OverviewServiceStub):
     """Finds jobs by text, and returns them with their recent runs."""
     GetTimeline: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetTimelineRequest, _overview_pb2.GetTimelineResponse]  # type: ignore[assignment]
     """Lists a job's past occurrences individually."""
+    GetJobGraph: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetJobGraphRequest, _overview_pb2.GetJobGraphResponse]  # type: ignore[assignment]
+    """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
+    one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+    """
 
 class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
@@ -96,5 +104,15 @@ class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_overview_pb2.GetTimelineResponse, _abc.Awaitable[_overview_pb2.GetTimelineResponse]]:
         """Lists a job's past occurrences individually."""
+
+    @_abc_1.abstractmethod
+    def GetJobGraph(
+        self,
+        request: _overview_pb2.GetJobGraphRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_overview_pb2.GetJobGraphResponse, _abc.Awaitable[_overview_pb2.GetJobGraphResponse]]:
+        """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
+        one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
+        """
 
 def add_OverviewServiceServicer_to_server(servicer: OverviewServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

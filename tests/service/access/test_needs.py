@@ -31,3 +31,18 @@ async def test_needing_another_teams_job_takes_viewer_and_reruns_nothing_of_it(t
     assert await plan() == ([], [])
     assert await plan("viewer:red") == ([], ["red/down"])
     assert await plan("operator:red") == (["red/down"], [])
+
+
+async def test_a_graph_shows_nothing_of_a_team_that_the_caller_may_not_view(teams):
+    above = []
+    for name in ("red/a", "blue/b", "red/c", "blue/d"):
+        queue = name.partition("/")[0]
+        job = Job(name=name, handler="h", queue=queue, schedules=[Cron("@daily")], needs=above)
+        await teams.admin.create_job(job)
+        above = [name]
+    red, both = await teams.user("viewer:red"), await teams.user("viewer:red", "viewer:blue")
+    assert len((await both.call("GetJobGraph", name="red/c")).graph.nodes) == 4
+    found = await red.call("GetJobGraph", name="red/c")
+    assert [(node.job, node.omitted_count) for node in found.graph.nodes] == [("red/c", 0)]
+    assert "blue" not in str(found)
+    assert (await red.error("GetJobGraph", name="blue/b")).reason == "PERMISSION_DENIED"

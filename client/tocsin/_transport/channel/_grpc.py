@@ -16,6 +16,7 @@ from tocsin.v1 import (
     cluster_pb2_grpc,
     fence_pb2_grpc,
     job_pb2_grpc,
+    overview_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
     usage_pb2_grpc,
@@ -65,6 +66,9 @@ class Stubs:
         self.fences: fence_pb2_grpc.FenceServiceAsyncStub = fence_pb2_grpc.FenceServiceStub(channel)
         self.queues: queue_pb2_grpc.QueueServiceAsyncStub = queue_pb2_grpc.QueueServiceStub(channel)
         self.usage: usage_pb2_grpc.UsageServiceAsyncStub = usage_pb2_grpc.UsageServiceStub(channel)
+        self.overview: overview_pb2_grpc.OverviewServiceAsyncStub = (
+            overview_pb2_grpc.OverviewServiceStub(channel)
+        )
         self.cluster: cluster_pb2_grpc.ClusterServiceAsyncStub = (
             cluster_pb2_grpc.ClusterServiceStub(channel)
         )

@@ -170,7 +170,7 @@ def explain(
     """
     with settings.client() as client:
         if isinstance(time, RelativeTime):
-            time = _recent_time(client, name, time, stale=stale)
+            time = recent_time(client, name, time, stale=stale)
         run = _run_named(client, name, stale=stale) if time is None and "/" in name else None
         if run is not None and (run.nominal_time is None or run.upstream):
             found = [_story_of(run)]
@@ -213,7 +213,7 @@ def _newest_run_advice(client: Client, name: str, *, stale: bool) -> str:
     return ""
 
 
-def _recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -> datetime:
+def recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -> datetime:
     now = datetime.now(UTC)
     if time.when == timedelta():
         ranges = client.list_occurrences(name, stale_ok=stale)

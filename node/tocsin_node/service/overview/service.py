@@ -12,6 +12,8 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.explain import instants_of
+from tocsin_node.planning.graph import Graph
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
 from tocsin_node.service._filters import job_filter
@@ -25,8 +27,9 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.overview import _timeline
+from tocsin_node.service.overview import _graph, _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
@@ -123,6 +126,33 @@ class OverviewService(ServiceBase):
         async for part in self._slices.begin().parts(islice(entries, size), 4):
             response.entries.extend(part)
         response.has_earlier = next(entries, None) is not None
+        return response
+
+    async def GetJobGraph(  # noqa: N802
+        self, request: pb.GetJobGraphRequest, context: CallContext
+    ) -> pb.GetJobGraphResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        if not 0 <= request.max_jobs <= _graph.JOBS_MAX:
+            faults.expected("max_jobs", request.max_jobs, f"1 to {_graph.JOBS_MAX}")
+        at_ms, local = self._replica.clock.now_ms(), None
+        if request.HasField("time") and request.local_time:
+            faults.add("time", "specify either time or local_time")
+        elif request.local_time:
+            local = local_time(request.local_time, "local_time", faults)
+        elif request.HasField("time"):
+            at_ms = admission.time_ms(request.time, "time", faults)
+        if local is not None and not 1970 < local.year < 9999:
+            faults.expected("local_time", request.local_time, "a year from 1971 to 9998")
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        state, sees, pace = self._replica.state, context.caller.sees, self._slices.begin()
+        graph, response = Graph(state, require_job(state, name)), pb.GetJobGraphResponse()
+        if local is not None:
+            at_ms = instants_of(graph.root, local)[0][0]
+        steps = graph.build(at_ms, sees, request.max_jobs or _graph.JOBS_DEFAULT)
+        for _ in chain(steps, _graph.fill(response.graph, graph, at_ms, sees)):
+            await pace.look()
         return response
 
     async def _scan(

@@ -16,11 +16,12 @@ from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 from tocsin.workers.notify_payload import NotifyPayload, NotifyPayloadError
 from tocsin_node import config as sections
 from tocsin_node.admission import Violations, job_spec
+from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
 from tocsin_node.service import _convert
 
 _WORK = ("command", "args", "http", "payload")
-_SHOWN_ELSEWHERE = ("schedules", "after", "description", "labels", "exclude", "params")
+_SHOWN_ELSEWHERE = ("schedules", "after", "needs", "description", "labels", "exclude", "params")
 _ALWAYS_SHOWN = ("handler", "queue")
 _HTTP_SETTINGS = {
     "expected_status": "expected_status",
@@ -49,12 +50,13 @@ class Definition:
     work: list[str]  # what the job runs, as blocks of text
     settings: dict[str, str]  # those that differ from the defaults
     defaults: dict[str, str]
+    needs: list[str]  # the options of each need
 
 
 def definition_of(job: job_pb2.Job, config: Config | None) -> Definition:
     words, usual = _words(job), _words(_with_defaults(job, config or _BUILT_IN))
     work = [words.pop(key) for key in _WORK if key in words]
-    shown = Definition(words.get("schedules", ""), work, {}, {})
+    shown = Definition(words.get("schedules", ""), work, {}, {}, list(map(_options_of, job.needs)))
     if job.handler == http_payload.HANDLER:
         with contextlib.suppress(HttpPayloadError):
             _add_request(shown, HttpPayload.from_json_bytes(job.payload))
@@ -66,6 +68,18 @@ def definition_of(job: job_pb2.Job, config: Config | None) -> Definition:
             is_default = key not in _ALWAYS_SHOWN and usual.get(key) == value
             (shown.defaults if is_default else shown.settings)[key] = value
     return shown
+
+
+def _options_of(need: job_pb2.Need) -> str:
+    offset_ms = need.offset.ToMilliseconds()
+    direction = "earlier" if offset_ms < 0 else "later"
+    options = {
+        "only the last time": need.only_last,
+        f"window {duration_text(abs(offset_ms))} {direction}": offset_ms,
+        "ignores skipped times": need.ignore_skipped,
+        "fails if it fails": need.fail_fast,
+    }
+    return ", ".join(text for text, is_set in options.items() if is_set).capitalize()
 
 
 def events_of(subscription: job_pb2.Job) -> str:

@@ -82,20 +82,24 @@ async def backfill(view: View) -> Response:
     request = job_pb2.BackfillJobRequest(
         name=view.name,
         again=bool(view.query("again")),
+        downstream=bool(view.query("downstream")),
         validate_only=True,
         request_id=new_request_id(),
     )
-    start, count, problem = view.now - timedelta(days=1), 0, ""
+    start, plan, problem = view.now - timedelta(days=1), job_pb2.Backfill(), ""
+    found = await view.get(job_pb2.GetJobRequest(name=view.name))
     try:
         start = view.instant("from") or start
         request.from_time.FromDatetime(start.replace(microsecond=0))
         request.to_time.FromDatetime(view.instant("to") or view.now)
-        count = (await view.call(request)).backfill.total_count
+        plan = (await view.call(request)).backfill
     except (InvalidArgument, FailedPrecondition) as error:
         problem = str(error)
     request.validate_only = False
     body = MessageToDict(request)
-    return view.render("backfill", start=start, count=count, problem=problem, body=body)
+    return view.render(
+        "backfill", start=start, plan=plan, dependants=found.dependants, problem=problem, body=body
+    )
 
 
 async def _preview(view: View, job: job_pb2.Job) -> Any:

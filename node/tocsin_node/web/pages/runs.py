@@ -52,12 +52,15 @@ async def _find(view: View, terms: list[str]) -> object:
 async def run(view: View) -> Response:
     found = (await view.get(run_pb2.GetRunRequest(name=view.name))).run
     try:
-        job = (await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))).job
+        about = await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))
+        job, has_dependants = about.job, bool(about.dependants)
     except NotFound:
-        job = None
+        job, has_dependants = None, False
     # Attempt numbers can repeat, but fencing tokens cannot.
     by_token = {attempt.fencing_token: attempt for attempt in found.attempts}
     selected = by_token.get(view.number("attempt")) or by_token.get(max(by_token, default=0))
     # A delivery's payload is its destination, which may hold a secret.
     work = {} if found.HasField("event") else input_words(found.handler, found.payload)
-    return view.render("run", run=found, job=job, selected=selected, work=work)
+    return view.render(
+        "run", run=found, job=job, has_dependants=has_dependants, selected=selected, work=work
+    )

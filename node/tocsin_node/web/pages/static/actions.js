@@ -7,13 +7,13 @@ const requestIds = new Map();
 
 export async function call(rpc, body) {
   // An older leader would ignore these fields.
-  if (body.hold || body.skip || body.resumeTime || body.params) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
+  if (body.hold || body.skip || body.resumeTime || body.params || body.downstream || body.ignoreNeeds) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
   requestIds.delete(key);
   setCookie("changed", "1", 3);
-  const refused = answer.results?.find((result) => result.status?.code);
+  const refused = [...(answer.results ?? []), ...(answer.downstream ?? [])].find((result) => result.status?.code);
   if (refused) throw new Error(refused.status.message);
   return answer;
 }

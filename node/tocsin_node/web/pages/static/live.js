@@ -2,6 +2,7 @@
 import { $, $$, debounced, on } from "./common.js";
 
 const FOCUSABLE = "a, button, input, summary, [tabindex]";
+const SCROLLING = "pre, [data-scrolls]";
 const rendered = new Map($$("[data-live]").map((region) => [region.id, region.innerHTML]));
 let latest = 0;
 let timer;
@@ -45,13 +46,13 @@ function replace(fresh) {
   const focused = document.activeElement;
   const alike = () => $$(FOCUSABLE, region).filter((element) => identity(element) === identity(focused));
   const position = region.contains(focused) ? alike().indexOf(focused) : -1;
-  const scrolled = $$("pre", region).map((block) => block.scrollTop);
+  const scrolled = $$(SCROLLING, region).map((block) => [block.scrollLeft, block.scrollTop]);
   const unfolded = $$("details", region).map((details) => details.open);
   const checked = new Set($$("[name=selected]:checked", region).map((box) => box.value));
   region.replaceChildren(...fresh.childNodes);
   for (const box of $$("[name=selected]", region)) box.checked = checked.has(box.value);
   $$("details", region).forEach((details, index) => (details.open = unfolded[index] ?? false));
-  $$("pre", region).forEach((block, index) => (block.scrollTop = scrolled[index] ?? 0));
+  $$(SCROLLING, region).forEach((block, index) => block.scrollTo(...(scrolled[index] ?? [0, 0])));
   if (position >= 0) alike()[position]?.focus({ preventScroll: true });
 }
 

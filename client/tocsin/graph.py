@@ -1,0 +1,59 @@
+"""The jobs that a job depends on and that depend on it, with their state for one scheduled time."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+
+@dataclass(frozen=True, kw_only=True)
+class GraphNode:
+    """One job of a graph.
+
+    Attributes:
+        job: The job's name.
+        level: 0 without an upstream job in the graph, otherwise one more than the highest of those.
+        needs, after: Its upstream jobs that are in the graph.
+        state: The first of these that one of its matching times has: `failed`, `cancelled`,
+            `missed`, `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs),
+            `pending`, `unknown`, `not_due`, `succeeded` or `excluded`. Otherwise `no_run`.
+        from_time, to_time: The earliest and the latest matching time.
+        count, succeeded_count: How many times match, and how many of them have succeeded.
+        truncated: More times match than were examined.
+        run: The first stored run in that state. Empty if several times all succeeded.
+        reason: What that run waits for, or which need it failed for.
+        omitted_count: Its direct upstream or downstream jobs that the limit left out.
+    """
+
+    job: str
+    level: int = 0
+    needs: tuple[str, ...] = ()
+    after: tuple[str, ...] = ()
+    state: str = "no_run"
+    from_time: datetime | None = None
+    to_time: datetime | None = None
+    count: int = 0
+    succeeded_count: int = 0
+    truncated: bool = False
+    run: str = ""
+    reason: str = ""
+    omitted_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobGraph:
+    """A job with its upstream and downstream jobs.
+
+    Attributes:
+        job: The chosen job's name.
+        time: Its nominal time that the states are for. None if no schedule starts the job; each
+            node then shows its newest run.
+        previous_time, next_time: Its nominal times before and after that one.
+        nodes: The jobs by level and name, so each follows its upstream jobs.
+    """
+
+    job: str
+    time: datetime | None = None
+    previous_time: datetime | None = None
+    next_time: datetime | None = None
+    nodes: tuple[GraphNode, ...] = ()
