@@ -24,17 +24,20 @@ from tocsin_node.core.model import (
     Range,
     Run,
     RunState,
+    namespace_of,
     utc_text,
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules import reruns
 from tocsin_node.core.rules.calendars import EXCLUDED
+from tocsin_node.core.rules.needs import unmet_cause
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.schedule import exclusion_of
 
 COUNTED_MAX = 2_000  # times of a window, for "23 of 24 done"
+FOLLOWED_MAX = 8  # failed runs in a chain, to find the one to retry
 EXCLUDED_MAX = 2_000  # times of a skipped range that are tested against the calendars
 
 
@@ -168,7 +171,8 @@ class Judge:
         override = f"tocsin run retry {run.name} --ignore-needs"
         if gap.why in (Why.FAILED, Why.CANCELLED):
             if name := self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun):
-                return f"tocsin run retry {name}"
+                first_name = self._first_failure(name)
+                return f"tocsin run retry {first_name}" + " --downstream" * (first_name != name)
             return f"{backfill} --again" + (" --downstream" if run.origin.rerun else "")
         return {
             Why.DELETED: override,
@@ -177,6 +181,22 @@ class Judge:
             Why.SKIPPED: backfill,
             Why.PAUSED: f"tocsin job resume {gap.job}",
         }.get(gap.why, "")
+
+    def _first_failure(self, name: str) -> str:
+        """Follows a run that failed for its needs to the failed run that it needs.
+
+        It stays in the namespace, because the reader may not be allowed to view another.
+        """
+        for _ in range(FOLLOWED_MAX):
+            run = self._state.runs[name]
+            gap = self.first_cause(self.of_run(run)) if unmet_cause(run) else None
+            if gap is None or gap.why > Why.CANCELLED:
+                break
+            cause = self._upstream[gap.job].to_retry(gap.time_ms, run.origin.rerun)
+            if not cause or namespace_of(cause) != namespace_of(name):
+                break
+            name = cause
+        return name
 
     def explain(self, run: Run) -> str:
         answers = self.of_run(run)
