@@ -7,6 +7,7 @@ import select
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -14,7 +15,7 @@ from celery import Celery
 from celery.schedules import crontab, schedule
 
 from tests.support.imports import NOW, findings, job_of
-from tocsin import Cron
+from tocsin import Cron, Param
 from tocsin._imports.celery import import_schedule
 from tocsin.testing import Cluster
 from tocsin.workers.celery import create_celery_worker
@@ -115,20 +116,20 @@ async def test_the_worker_sends_the_task_as_beat_does():
     app = new_app(task_routes={"t": {"queue": "import-test"}})
 
     @app.task(name="t", shared=False)
-    def task(number, region): ...
+    def task(number, region, note): ...
 
     imported = job_of(one(app, args=(1,), kwargs={"region": "eu"}, options={"expires": 3600}))
     assert imported.schedules == (Cron("0 7 * * *"),)
     async with Cluster.embedded(now="2027-01-01T06:59:58Z") as cluster:
         await cluster.serve(create_celery_worker(app, None))
-        await cluster.client.apply_job(imported)
+        await cluster.client.apply_job(replace(imported, params=[Param("note", default="$(a)\n")]))
         await cluster.advance("5s")
         (run,) = await cluster.runs(imported.name)
     with app.connection() as connection, connection.SimpleQueue("import-test") as queue:
         message = queue.get_nowait()
         message.ack()
     assert run.result_json == {"task_id": message.headers["id"]}
-    assert message.decode()[:2] == [[1], {"region": "eu"}]
+    assert message.decode()[:2] == [[1], {"region": "eu", "note": "$(a)\n"}]
     assert (message.headers["task"], message.headers["celery_beat_task"]) == ("t", True)
     assert datetime.fromisoformat(message.headers["expires"]) > datetime.now(UTC)
 

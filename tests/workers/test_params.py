@@ -2,13 +2,16 @@
 
 import ipaddress
 import json
+from dataclasses import replace
 from urllib.parse import parse_qsl, urlsplit
 
 from tests.support.http_site import site
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, Param, Worker
+from tocsin.testing import run_handler
 from tocsin.workers.http import AddressPolicy, create_http_worker
 from tocsin.workers.http_payload import HttpPayload
+from tocsin.workers.kubernetes._manifest import build_job
 from tocsin.workers.shell import create_shell_worker
 from tocsin.workers.shell_payload import ShellPayload
 
@@ -68,3 +71,10 @@ async def test_text_is_only_text(tmp_path, site):
     assert "X-A" not in headers
     assert body_target == "/b"
     assert json.loads(body) == {"job": "default/body", "text": text, "dry_run": True}
+
+
+def test_a_pod_gets_a_variable_that_kubernetes_does_not_expand():
+    context = replace(run_handler(lambda ctx: None).context, params={"text": "'a' $(HOME)\n<b>"})
+    job = build_job(context, {"spec": {"containers": [{"name": "main"}]}}, "account", 60)
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    assert {"name": "TOCSIN_PARAM_TEXT", "value": "'a' $$(HOME)\n<b>"} in container["env"]

@@ -39,7 +39,7 @@ class RunCalls(ServiceCalls):
             >>> client.get_run(name).job
             'default/report'
         """
-        request = run_pb2.GetRunRequest(name=name, stale_ok=stale_ok)
+        request = run_pb2.GetRunRequest(name=name, stale_ok=stale_ok, with_payload=True)
         response = await self._pool.call(lambda s: s.runs.GetRun, request, within=self.timeout)
         return _convert.from_run(response.run)
 

@@ -420,7 +420,9 @@ class Run(_message.Message):
     awaits_needs: _builtins.bool
     """It is PENDING because it waits for its job's `needs`. `state_reason` says for what."""
     payload: _builtins.bytes
-    """The payload that its handler receives. Only GetRun sets it, and not for a viewer."""
+    """The payload that its handler receives. Only GetRun with `with_payload` sets it, and not for a
+    viewer.
+    """
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -775,19 +777,23 @@ class GetRunRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    WITH_PAYLOAD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}/{run}`, or `{job}/{run}` in the namespace `default`."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    with_payload: _builtins.bool
+    """Also return `Run.payload`. Default: false."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        with_payload: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_payload", b"with_payload"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

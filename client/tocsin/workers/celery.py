@@ -78,12 +78,17 @@ def create_celery_worker(app: Any, target: str | None, **options: Any) -> Worker
     from tocsin.worker import Worker  # noqa: PLC0415 - needs grpc
 
     def send(
-        _context: Context,
+        context: Context,
         task: str,
         args: list[Any] | None = None,
         kwargs: dict[str, Any] | None = None,
         options: dict[str, Any] | None = None,
+        **others: Any,
     ) -> dict[str, str]:
+        if unknown := others.keys() - context.params.keys():
+            raise TypeError(f"the payload has the unknown key {min(unknown)!r}")
+        if others:  # the job's parameters
+            kwargs = {**(kwargs or {}), **others}
         options = dict(options or {})
         options["headers"] = {**(options.get("headers") or {}), "celery_beat_task": True}
         # A registered task adds its own options, such as its serializer.

@@ -111,7 +111,8 @@ class RunService:
         if run is None:
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
         response = run_pb2.GetRunResponse(run=self._shown(run))
-        response.run.payload = self._replica.state.payload_of(run)
+        if request.with_payload:
+            response.run.payload = self._replica.state.payload_of(run)
         return response
 
     async def ListRuns(  # noqa: N802

@@ -15,8 +15,8 @@ async def test_roles(teams):
         denied = await operator.error("TriggerJob", request_id="b", **trigger, **more)
         assert denied.reason == "PERMISSION_DENIED"
     await editor.call("TriggerJob", request_id="b", args='{"a": 2}', **trigger)
-    shown = (await operator.call("GetRun", name=run.name)).run
+    shown = (await operator.call("GetRun", name=run.name, with_payload=True)).run
     assert (dict(shown.params), shown.payload) == ({"who": "acme"}, b'{"a": 1}')
-    hidden = (await viewer.call("GetRun", name=run.name)).run
+    hidden = (await viewer.call("GetRun", name=run.name, with_payload=True)).run
     assert (dict(hidden.params), hidden.payload) == ({}, b"")
     assert "acme" not in str(await viewer.call("ListRuns", parent="red"))

@@ -50,7 +50,7 @@ async def _find(view: View, terms: list[str]) -> object:
 
 
 async def run(view: View) -> Response:
-    found = (await view.get(run_pb2.GetRunRequest(name=view.name))).run
+    found = (await view.get(run_pb2.GetRunRequest(name=view.name, with_payload=True))).run
     try:
         about = await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))
         job, has_dependants = about.job, bool(about.dependants)
