@@ -19,6 +19,7 @@ from tocsin._convert.job import definition_of
 from tocsin._specs.job_documents import read_documents
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import document_of, dumped, words_of
+from tocsin.cli._json import as_json
 from tocsin.client._handlers import JobFields
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
@@ -283,6 +284,11 @@ def test_the_client_reads_a_field_that_the_cluster_sets(name):
     else:
         setattr(message, name, type(value)(1))
     assert getattr(_convert.from_job(message), name) != before
+
+
+def test_json_output_has_every_field(sample):
+    shown = as_json(_convert.from_job(sample)) | {"payload": "aGk=" if sample.payload else ""}
+    assert leaves(json_format.ParseDict(shown, job_pb2.Job())) == leaves(sample)
 
 
 def test_an_exported_job_file_means_the_same(sample):

@@ -36,6 +36,11 @@ def test_the_method_after_a_redirect(site, status, method, expected):
     assert (sent, body) == (expected, b"" if expected == "GET" else b"data")
 
 
+def test_a_child_fills_in_its_part_and_host(site):
+    call({"url": site.url + "/{{part}}/{{part_index}}/{{part_count}}?h={{host}}"}, as_host="web1")
+    assert site.requests[0][1] == "/web1/0/1?h=web1"
+
+
 def test_a_redirect_that_is_not_followed_names_its_target(site):
     site.answers["/"] = reply(302, Location="/new")
     message = str(failure({"url": site.url}))

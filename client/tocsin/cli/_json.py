@@ -15,6 +15,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from tocsin import access, calendar, diagnostics, graph, types, usage
+from tocsin._convert.job import to_job
 from tocsin._convert.params import to_param
 from tocsin.params import Param
 from tocsin.schedule import At, Cron, Every
@@ -54,12 +55,14 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.AttemptError: run_pb2.AttemptError,
     types.AuditFault: job_pb2.AuditFault,
     types.Backfill: job_pb2.Backfill,
+    types.Children: run_pb2.Children,
     types.ClusterStatus: cluster_pb2.GetStatusResponse,
     types.Explanation: job_pb2.Explanation,
     types.ExplanationStep: job_pb2.ExplanationStep,
     types.Event: run_pb2.Event,
     types.Fence: fence_pb2.Fence,
     types.Fire: job_pb2.PreviewFireTimesResponse.Fire,
+    types.Host: worker_pb2.Host,
     types.Job: job_pb2.Job,
     types.JobAlert: job_pb2.JobAlert,
     types.JobAudit: job_pb2.JobAudit,
@@ -67,6 +70,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Notify: job_pb2.Notify,
     types.OccurrenceRange: job_pb2.OccurrenceRange,
     types.OccurrenceResult: job_pb2.OccurrenceResult,
+    types.Part: run_pb2.Part,
     types.Preview: job_pb2.PreviewFireTimesResponse,
     types.ProcessExit: run_pb2.ProcessExit,
     types.TzdataMember: cluster_pb2.TzdataMember,
@@ -86,6 +90,8 @@ MESSAGES: dict[type[object], type[Message]] = {
     usage.ResourceUsage: usage_pb2.ResourceUsage,
 }
 
+# The fields of a job that have another form in Python than in its message.
+_CONVERTED = frozenset({"needs", "parts", "each_host"})
 # The field of the oneof that each kind of schedule fills, and where its value is.
 _KINDS = {Cron: ("cron", "expr"), Every: ("every", "interval"), At: ("at", "time")}
 
@@ -114,8 +120,12 @@ def _filled(value: object) -> Message:
     if isinstance(value, Param):
         return to_param(value)
     message = next(MESSAGES[kind] for kind in type(value).__mro__ if kind in MESSAGES)()
+    converted = to_job(value) if isinstance(value, types.Job) else None
     for field in message.DESCRIPTOR.fields:
-        _set(message, field, getattr(value, field.name))
+        if converted is None or field.name not in _CONVERTED:
+            _set(message, field, getattr(value, field.name))
+        elif _is_repeated(field) or converted.HasField(field.name):
+            getattr(message, field.name).MergeFrom(getattr(converted, field.name))
     return message
 
 

@@ -1,0 +1,72 @@
+"""`parts` and `each_host` in job files and options, and `tocsin host`."""
+
+import pytest
+
+from tests.cli.test_job_fields import from_options
+from tests.support.cli import NOON, make_run
+from tocsin import Children, Host, Job
+from tocsin._convert import to_job
+from tocsin._specs.job_documents import BadDocuments, read_documents
+from tocsin.client._jobs import _is_newer
+from tocsin.v1 import job_pb2
+from tocsin_node.admission import RequestError
+from tocsin_node.service import newer_fields
+
+
+def read(line):
+    (document,) = read_documents({"file": f"job: a\nhandler: h\n{line}\n"})
+    return document.job
+
+
+@pytest.mark.parametrize(
+    ("line", "options", "fields"),
+    [
+        ("parts: 16", "--parts 16", (16, False)),
+        ("parts: [eu, us]", "--parts eu,us", (("eu", "us"), False)),
+        ("parts: [2024, 2025]", "--parts 2024,2025", (("2024", "2025"), False)),
+        ("each_host: true", "--each-host", (0, True)),
+        ("each_host: {role: web}", "--each-host role=web", (0, {"role": "web"})),
+    ],
+)
+def test_a_file_and_the_options_mean_the_same(line, options, fields):
+    for job in read(line), from_options(*options.split(), "--handler", "h"):
+        assert (job.parts, job.each_host) == fields
+
+
+@pytest.mark.parametrize("line", ["parts: 0", "parts: []", "parts: {a: b}", "each_host: web1"])
+def test_a_wrong_value_is_refused(line):
+    with pytest.raises(BadDocuments, match=line.partition(":")[0]):
+        read(line)
+
+
+@pytest.mark.parametrize("fields", [{"parts": 2}, {"each_host": True}])
+def test_a_job_with_children_never_reaches_a_leader_that_would_ignore_them(fields):
+    job = Job(name="a", handler="h", **fields)
+    assert _is_newer(job)
+    with pytest.raises(RequestError, match="too old"):
+        newer_fields.refuse(job_pb2.CreateJobRequest(job=to_job(job)), 5)
+
+
+def test_a_parent_points_to_its_children(tocsin, client):
+    counts = Children(count=2, succeeded_count=1, failed_count=0, cancelled_count=0)
+    parent, filters = make_run(children=counts, attempts=()), []
+    client.get_run = lambda name, **options: parent
+    client.list_runs = lambda parent, filter, **options: filters.append(filter) or [make_run()]
+    assert "1 succeeded" in tocsin("run", "get", parent.name).stdout
+    assert '"succeededCount": 1' in tocsin("run", "get", parent.name, "-o", "json").stdout
+    for command in ("run", "output"), ("logs",):
+        assert "tocsin run list --parent" in tocsin(*command, parent.name).stderr
+    assert tocsin("run", "list", "--parent", parent.name, "--state", "failed").exit_code == 0
+    assert filters == [f"parent={parent.name} state=FAILED"]
+
+
+def test_hosts_are_listed_and_removed(tocsin, client):
+    times = {"join_time": NOON, "absent_since_time": NOON}
+    host = Host(name="a", queue="q", labels={"k": "v"}, principal="", connected=False, **times)
+    removed = []
+    client.list_hosts = lambda queue: [host]
+    client.remove_host = lambda *arguments: removed.append(arguments)
+    assert "absent since 2026-11-29" in tocsin("host", "list").stdout
+    assert '"absentSinceTime": "2026-11-29' in tocsin("host", "list", "-o", "json").stdout
+    assert tocsin("host", "remove", "a", "--queue", "q").stdout == "removed a\n"
+    assert removed == [("a", "q")]
