@@ -23,6 +23,11 @@ BROWSER_WAIT_S = 600
 ID_TOKEN_BYTES_MAX = 32 * 1024
 CALLBACK_PATH = "/callback"
 
+# The empty icon keeps the browser from asking for one after the server has stopped.
+_LAST_PAGE = b"""<!doctype html><title>Tocsin</title><link rel="icon" href="data:,">
+<p>You can close this tab. The terminal shows the result.</p>
+"""
+
 
 def choose(apps: Sequence[oidc.App], name: str | None, *, workload: bool) -> oidc.App:
     fitting = [each for each in apps if each.workload == workload]
@@ -63,9 +68,10 @@ def through_browser(app: oidc.App, flow: oidc.CodeFlow, port: int) -> str:
                 return
             try:
                 self.send_response(200)
-                self.send_header("Content-Type", "text/plain")
+                self.send_header("Content-Type", "text/html")
+                self.send_header("Content-Length", str(len(_LAST_PAGE)))
                 self.end_headers()
-                self.wfile.write(b"You can close this tab. The terminal shows the result.\n")
+                self.wfile.write(_LAST_PAGE)
             finally:
                 callbacks.put(query)
 
