@@ -91,3 +91,27 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     await click("Confirm")
     await page.wait_for_url("**/jobs/data/ingest")
     assert len((await cluster.client.get_backfill("data/ingest")).downstream) == 3
+
+
+async def test_the_grid_leads_to_a_failed_part_and_its_parent(served, page, inspect, click):
+    (cluster, url), worker = served, Worker(slots=8)
+
+    @worker.handler
+    def export(ctx):
+        if (ctx.part, ctx.nominal_time.hour) == ("us", 3):
+            raise Permanent("the bucket is full")
+
+    await cluster.serve(worker)
+    job = Job(name="data/export", handler="export", schedules=HOURLY, parts=["eu", "us", "asia"])
+    await cluster.client.apply_job(job)
+    await cluster.advance("8h")
+    await page.goto(f"{url}/jobs/data/export")
+    await expect(page.locator("#grid td .succeeded")).to_have_count(23)
+    await inspect("parts-grid")
+    await click("us, Mar 1 2025, 03:00:00: Failed", "link")
+    await expect(page.locator("main")).to_contain_text("the bucket is full")
+    await click("Open the parent to retry", "link")
+    await expect(page.locator("main tbody .badge")).to_have_text(["Failed", *["Succeeded"] * 2])
+    await inspect("parts-parent")
+    await click("All children", "link")
+    await expect(page.locator("main tbody tr")).to_have_count(3)

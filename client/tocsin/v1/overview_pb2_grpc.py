@@ -61,6 +61,11 @@ class OverviewServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
                 _registered_method=True)
+        self.GetChildGrid = channel.unary_unary(
+                '/tocsin.v1.OverviewService/GetChildGrid',
+                request_serializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.FromString,
+                _registered_method=True)
 
 
 class OverviewServiceServicer(object):
@@ -104,6 +109,13 @@ class OverviewServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetChildGrid(self, request, context):
+        """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_OverviewServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -131,6 +143,11 @@ def add_OverviewServiceServicer_to_server(servicer, server):
                     servicer.GetJobGraph,
                     request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.SerializeToString,
+            ),
+            'GetChildGrid': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetChildGrid,
+                    request_deserializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -270,6 +287,33 @@ class OverviewService(object):
             '/tocsin.v1.OverviewService/GetJobGraph',
             tocsin_dot_v1_dot_overview__pb2.GetJobGraphRequest.SerializeToString,
             tocsin_dot_v1_dot_overview__pb2.GetJobGraphResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetChildGrid(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.OverviewService/GetChildGrid',
+            tocsin_dot_v1_dot_overview__pb2.GetChildGridRequest.SerializeToString,
+            tocsin_dot_v1_dot_overview__pb2.GetChildGridResponse.FromString,
             options,
             channel_credentials,
             insecure,

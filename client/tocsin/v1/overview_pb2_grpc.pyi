@@ -47,6 +47,8 @@ class OverviewServiceStub:
     """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
     one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
     """
+    GetChildGrid: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]
+    """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
 
 @_typing.type_check_only
 class OverviewServiceAsyncStub(OverviewServiceStub):
@@ -67,6 +69,8 @@ class OverviewServiceAsyncStub(OverviewServiceStub):
     """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
     one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
     """
+    GetChildGrid: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetChildGridRequest, _overview_pb2.GetChildGridResponse]  # type: ignore[assignment]
+    """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
 
 class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
@@ -114,5 +118,13 @@ class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns a job's upstream and downstream jobs through `needs` and `after`, with their state for
         one scheduled time. It leaves out jobs that the caller may not view, and those behind them.
         """
+
+    @_abc_1.abstractmethod
+    def GetChildGrid(
+        self,
+        request: _overview_pb2.GetChildGridRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_overview_pb2.GetChildGridResponse, _abc.Awaitable[_overview_pb2.GetChildGridResponse]]:
+        """Returns the state of up to 50 parts or hosts of a job in each of its newest 24 runs."""
 
 def add_OverviewServiceServicer_to_server(servicer: OverviewServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -114,6 +114,9 @@ _ROWS = (
     Method(
         "OverviewService/GetJobGraph", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
+    Method(
+        "OverviewService/GetChildGrid", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
+    ),
     Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
     Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
     Method("WorkerService/ListHosts", Effect.READ, Route.LEADER, _QUEUE_READER),

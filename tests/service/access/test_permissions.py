@@ -21,7 +21,7 @@ ALLOWED = {
             ListIssuers SignIn""",
         TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
-            GetOverview GetForecast SearchJobs GetTimeline GetJobGraph ExportRuns""",
+            GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar

@@ -29,7 +29,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.overview import _graph, _timeline
+from tocsin_node.service.overview import _graph, _grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import last_failure, run_summary
 from tocsin_node.service.overview._scans import Scans
@@ -153,6 +153,17 @@ class OverviewService(ServiceBase):
         steps = graph.build(at_ms, sees, request.max_jobs or _graph.JOBS_DEFAULT)
         for _ in chain(steps, _graph.fill(response.graph, graph, at_ms, sees)):
             await pace.look()
+        return response
+
+    async def GetChildGrid(  # noqa: N802
+        self, request: pb.GetChildGridRequest, context: CallContext
+    ) -> pb.GetChildGridResponse:
+        faults = Violations()
+        name = admission.job_name(request.name, "name", faults)
+        faults.refuse_if_any()
+        await self._fresh(request.stale_ok, context)
+        state, response = self._replica.state, pb.GetChildGridResponse()
+        await self._slices.begin().run(_grid.fill(response, state, require_job(state, name)))
         return response
 
     async def _scan(

@@ -55,12 +55,13 @@ async def job(view: View) -> Response:
         history.before_time.FromDatetime(before)
     found = await view.get(job_pb2.GetJobRequest(name=name))
     # These are small, and a follower may not have a job that was just created.
-    timeline, runs, filling, preview, explanations = await asyncio.gather(
+    timeline, runs, filling, preview, explanations, grid = await asyncio.gather(
         view.get(history),
         view.get(run_pb2.ListRunsRequest(parent=name, page_size=RUNS_SHOWN)),
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),
+        _grid(view, found.job),
     )
     return view.render(
         "job",
@@ -74,6 +75,7 @@ async def job(view: View) -> Response:
         params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,
         explanations=explanations,
+        grid=grid,
     )
 
 
@@ -109,6 +111,12 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
         return await view.call(job_pb2.PreviewFireTimesRequest(name=job.name, count=3))
     except InvalidArgument:
         return None  # The job's alert says why it cannot be planned.
+
+
+async def _grid(view: View, job: job_pb2.Job) -> Any:
+    if not job.HasField("parts") and not job.HasField("each_host"):
+        return overview_pb2.GetChildGridResponse()
+    return await view.get(overview_pb2.GetChildGridRequest(name=job.name))
 
 
 async def _explain(view: View) -> Any:

@@ -13,6 +13,7 @@ from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
+CHILDREN_SHOWN = 20
 
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*")+')
 _TERM = re.compile(r"[a-z_]+[=<>]|label\.\S+=|AND$|\*$")
@@ -62,5 +63,24 @@ async def run(view: View) -> Response:
     # A delivery's payload is its destination, which may hold a secret.
     work = {} if found.HasField("event") else input_words(found.handler, found.payload)
     return view.render(
-        "run", run=found, job=job, has_dependants=has_dependants, selected=selected, work=work
+        "run",
+        run=found,
+        job=job,
+        has_dependants=has_dependants,
+        children=await _children(view, found),
+        selected=selected,
+        work=work,
     )
+
+
+async def _children(view: View, parent: run_pb2.Run) -> list[run_pb2.Run]:
+    """Some children of a run, those that failed first."""
+    found: dict[str, run_pb2.Run] = {}
+    for terms in ("state=FAILED", "") if parent.HasField("children") else ():
+        request = run_pb2.ListRunsRequest(
+            parent=parent.name.rpartition("/")[0],
+            filter=f"parent={parent.name} {terms}",
+            page_size=CHILDREN_SHOWN,
+        )
+        found |= {child.name: child for child in (await view.get(request)).runs}
+    return list(found.values())[:CHILDREN_SHOWN]

@@ -1,0 +1,80 @@
+"""The state of each part or host of a job, in each of its newest runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from tocsin.v1 import overview_pb2 as pb
+from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, Job, Run, RunState
+from tocsin_node.core.rules.children import is_done
+from tocsin_node.core.store.state import State
+from tocsin_node.service._convert import put_time
+
+COLUMNS_MAX, ROWS_MAX = 24, 50
+_FAILED, _UNFINISHED, _SUCCEEDED = range(3)  # which rows are kept first
+
+
+def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[None]:
+    """Yields after each child that it looks at."""
+    own = state.run_indexes.get(job.name)
+    newest = [state.runs[name] for name in islice(reversed(own.runs), COLUMNS_MAX)] if own else []
+    parents = [run for run in reversed(newest) if run.is_parent]
+    ranks: dict[str, int] = {}
+    for parent in reversed(parents):
+        for index, name in enumerate(_names(parent)):
+            rank = _rank(state, parent, name, index)
+            ranks[name] = min(rank, ranks.get(name, rank))
+            yield
+    kept: list[list[str]] = [[], [], []]
+    for name, rank in ranks.items():
+        kept[rank].append(name)
+        yield
+    shown = [name for names in kept for name in names[:ROWS_MAX]][:ROWS_MAX]
+    rows = {name: response.rows.add(name=name) for name in sorted(shown, key=_natural)}
+    response.omitted_count = len(ranks) - len(rows)
+    for parent in parents:
+        column, period = response.columns.add(run=parent.name), parent.origin.period
+        put_time(column.time, period.nominal_time_ms if period else parent.due_time_ms)
+        indexes = {}
+        for index, name in enumerate(_names(parent)):
+            indexes[name] = index
+            yield
+        for name, row in rows.items():
+            cell = row.cells.add()
+            if name in indexes:
+                _fill_cell(cell, state, parent, name, indexes[name])
+            yield
+
+
+def _natural(name: str) -> tuple[str, int]:
+    """Sorts `web-2` before `web-10`."""
+    stem = name.rstrip("0123456789")
+    return stem, int(name[len(stem) :] or 0)
+
+
+def _names(parent: Run) -> Sequence[str] | Iterator[str]:
+    fan_out, family = parent.template.fan_out, parent.stage.family
+    assert fan_out is not None, f"{parent.name} is no parent"
+    return (family.hosts if family else ()) or fan_out.names or map(str, range(fan_out.count))
+
+
+def _rank(state: State, parent: Run, name: str, index: int) -> int:
+    if (family := parent.stage.family) is None or is_done(family, index):
+        return _SUCCEEDED
+    child = state.runs.get(parent.name + CHILD_MARK + name)
+    return _FAILED if (child or parent).state in FINAL_STATES else _UNFINISHED
+
+
+def _fill_cell(
+    cell: pb.GetChildGridResponse.Cell, state: State, parent: Run, name: str, index: int
+) -> None:
+    family = parent.stage.family
+    if (child := state.runs.get(parent.name + CHILD_MARK + name)) is not None:
+        cell.state, cell.stored = child.state.name.lower(), True
+    elif family is not None and is_done(family, index):
+        cell.state = RunState.SUCCEEDED.name.lower()
+    elif family is not None and index < family.created:
+        cell.state = "unsuccessful"
+    else:
+        cell.state = "no_run" if parent.state in FINAL_STATES else "pending"
