@@ -338,7 +338,9 @@ async def test_a_client_that_nobody_closes_lets_the_interpreter_leave_quietly(
     node.answer = _answers(_created())
     program = tmp_path / "program.py"
     program.write_text(
-        "import sys, tocsin\n"
+        "import logging, sys, tocsin\n"
+        # Development mode also reports slow callbacks, which depend on the machine's load.
+        "logging.getLogger('asyncio').addFilter(lambda r: not r.msg.startswith('Executing '))\n"
         "client = tocsin.Client([sys.argv[1]])\n"
         "print(client.create_job(tocsin.Job(name='default/report', handler='work')).uid)\n"
     )

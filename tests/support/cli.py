@@ -313,7 +313,12 @@ class FakeClient:
         return [ItemResult(name=n, reason=refusals.get(n, ""), message="") for n in names]
 
     def retry_runs(
-        self, names: Sequence[str], *, current_definition: bool = False
+        self,
+        names: Sequence[str],
+        *,
+        current_definition: bool = False,
+        ignore_needs: bool = False,
+        downstream: bool = False,
     ) -> list[ItemResult]:
         self._note("retry_runs", names)
         refusals = {"j/gone": "RUN_NOT_FOUND", "j/well": "RUN_SUCCEEDED"}
@@ -333,6 +338,7 @@ class FakeClient:
         self,
         *,
         current_definition: bool = False,
+        ignore_needs: bool = False,
         validate_only: bool = False,
         progress: Callable[[WideChange], None] | None = None,
     ) -> WideChange:
