@@ -57,14 +57,17 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     states = ["Failed, 23 of 24 done", "Succeeded", "Failed", "Waiting", "Waiting", "No run"]
     await expect(boxes).to_have_text(states)
     await expect(page.locator(".edge")).to_have_count(6)
+    await page.wait_for_load_state()
     await inspect("pipeline-graph")
     await click("Earlier", "link")
     await expect(boxes.first).to_have_text("Succeeded, 24 of 24 done")
+    await page.wait_for_load_state()  # the form needs its script
     await page.get_by_label("Scheduled at or before").fill("2025-03-03T08:00")
     await expect(boxes).to_have_text(states)
 
     await page.locator(".node", has_text="visits").click()
     await expect(main).to_contain_text("23 of 24 done; data/ingest at 2025-03-02T14:00:00Z failed")
+    await page.wait_for_load_state()
     await inspect("pipeline-waiting")
     await click("Ignore needs")
     await click("Confirm")
@@ -112,6 +115,7 @@ async def test_the_grid_leads_to_a_failed_part_and_its_parent(served, page, insp
     await expect(page.locator("main")).to_contain_text("the bucket is full")
     await click("Open the parent to retry", "link")
     await expect(page.locator("main tbody .badge")).to_have_text(["Failed", *["Succeeded"] * 2])
+    await page.wait_for_load_state()
     await inspect("parts-parent")
     await click("All children", "link")
     await expect(page.locator("main tbody tr")).to_have_count(3)
