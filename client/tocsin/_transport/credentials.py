@@ -236,4 +236,5 @@ def _is_bundle(pem: Any) -> bool:
 
 
 def _invalid(path: Path, problem: str) -> ConfigError:
-    return ConfigError(f"credential file {path}: {problem}")
+    remedy = "; run tocsin login CONNECTION_FILE" if path == login_path() else ""
+    return ConfigError(f"credential file {path}: {problem}{remedy}")

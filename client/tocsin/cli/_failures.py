@@ -46,6 +46,7 @@ _HINTS: tuple[tuple[type[Exception], str], ...] = (
 
 # What the command line offers against a refusal, by the node's reason.
 _HINTS_BY_REASON = {
+    "ISSUER_UNAVAILABLE": "retry later, or ask an admin: tocsin doctor checks each provider",
     "JOB_HAS_ACTIVE_RUNS": "--cancel-running cancels them and deletes the job",
     "PERMISSION_DENIED": "tocsin whoami shows your roles and namespaces",
     "WORKER_NOT_FOUND": "tocsin worker list shows the connected workers",

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from tocsin.cli._options import Settings
-from tocsin.errors import ApiError, Unavailable
+from tocsin.errors import ApiError, NotAllowed, Unavailable
 from tocsin.types import ClusterStatus, Member, NodeRole, Restored
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ class Node:
     status: ClusterStatus | None
     learner: bool = False
     indirect: bool = False  # reached at an address that the user gave, not at its own
+    refusal: str = ""  # why it did not accept the caller's token
 
     @contextlib.contextmanager
     def client(self, settings: Settings) -> Iterator[Client]:
@@ -206,6 +207,16 @@ def ask_nodes(settings: Settings) -> list[Node]:
     return _ask_members(quick, newest.members, nodes)
 
 
+def require_answer(nodes: Sequence[Node]) -> None:
+    """Raises Unavailable unless a node has reported its status."""
+    if any(node.status for node in nodes):
+        return
+    if refusal := next((node.refusal for node in nodes if node.refusal), ""):
+        raise Unavailable(refusal, hint="the cluster responds, but refuses this credential")
+    known = ", ".join(f"{node.id} ({node.api_address})" for node in nodes)
+    raise Unavailable(f"no node is reachable: {known}")
+
+
 def _ask_members(settings: Settings, members: Sequence[Member], asked: list[Node]) -> list[Node]:
     """The current members, which a cluster file or a credential file may not list."""
     found = {node.id: node for node in asked}
@@ -252,6 +263,8 @@ def _ask(client: Client, addresses: Mapping[str, str], *, by_address: bool) -> l
     def ask(node_id: str) -> Node:
         try:
             answer = client.cluster_status(addresses[node_id] if by_address else node_id)
+        except NotAllowed as error:
+            return Node(node_id, addresses[node_id], None, refusal=error.message)
         except ApiError:
             return Node(node_id, addresses[node_id], None)
         return Node(node_id, addresses[node_id], answer)

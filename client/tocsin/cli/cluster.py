@@ -12,7 +12,15 @@ from typing import Any
 import click
 
 from tocsin.cli import _complete, _output
-from tocsin.cli._health import EXIT_DEGRADED, RESTORE_PAUSE_NOTE, Health, Node, ask_nodes, majority
+from tocsin.cli._health import (
+    EXIT_DEGRADED,
+    RESTORE_PAUSE_NOTE,
+    Health,
+    Node,
+    ask_nodes,
+    majority,
+    require_answer,
+)
 from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -67,9 +75,7 @@ def status(ctx: click.Context, settings: Settings) -> None:
       tocsin cluster status -o json | jq -r .leaderId
     """
     nodes = ask_nodes(settings)
-    if not any(node.status for node in nodes):
-        known = ", ".join(f"{node.id} ({node.api_address})" for node in nodes)
-        raise Unavailable(f"no node is reachable: {known}")
+    require_answer(nodes)
     health = Health(nodes)
     _output.show_object(
         settings,
@@ -129,8 +135,7 @@ def _node_to_copy(nodes: list[Node], wanted: str | None) -> Node:
             known = ", ".join(node.id for node in nodes)
             raise click.UsageError(f"unknown node {wanted!r}; the nodes are {known}")
         return named
-    if not any(node.status for node in nodes):
-        raise Unavailable("no node is reachable")
+    require_answer(nodes)
     health = Health(nodes)
     answers = {
         node.id: node.status

@@ -18,7 +18,7 @@ from tocsin.cli._files import READABLE_FILE, BadInput
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
-from tocsin.errors import ApiError, NotFound
+from tocsin.errors import ApiError, ConfigError, NotFound
 
 _COLUMNS: tuple[Column[SignInSession], ...] = (
     Column("ID", lambda each: each.id),
@@ -125,7 +125,12 @@ def login(
 
 def _holds_other_token(path: Path) -> bool:
     """Only a file that lists issuers comes from a sign-in. Raises ConfigError for other files."""
-    return path.stat().st_size > 0 and not files.read(path).issuers
+    try:
+        return path.stat().st_size > 0 and not files.read(path).issuers
+    except ConfigError:
+        if path == files.login_path():
+            return False  # It is damaged, so nothing is lost by replacing it.
+        raise
 
 
 @click.command(short_help="End the session that tocsin login opened.")

@@ -104,8 +104,9 @@ def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:
     others = {queue for each in access.namespaces if each.name != team for queue in each.queues}
     own_queues = set(policy.queues) - others
 
-    _plan_principals(plan, client, access, policy, own_queues)
+    # Sessions end first, so that an owner cannot replace the tokens that are being revoked.
     _plan_bindings(plan, client, access, team, own_queues)
+    _plan_principals(plan, client, access, policy, own_queues)
     _plan_jobs(plan, client, team, keep=keep_jobs)
     if not keep_jobs:
         for calendar in client.list_calendars(team):
@@ -167,10 +168,24 @@ def _plan_bindings(
             plan.steps[text] = partial(client.apply_access, AccessPolicy(bindings=[kept]))
         plan.warnings += [
             f"binding {binding.name} still gives roles to {text.replace('{namespace}', team)};"
-            " remove that at the provider, and see tocsin session list"
+            " remove that at the provider, then repeat this command"
             for text in (binding.group, *binding.claims.values())
             if "{namespace}" in text
         ]
+
+    def sessions() -> list[str]:
+        return [
+            session.id
+            for session in client.list_sessions()
+            if any(roles.intersection(each.roles) for each in session.bindings)
+        ]
+
+    def end_sessions() -> None:
+        for session_id in sessions():
+            client.end_sessions(session_id)
+
+    if access.bindings and sessions():
+        plan.steps[f"end the sign-in sessions that have a role in {team}"] = end_sessions
 
 
 def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:

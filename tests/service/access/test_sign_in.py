@@ -12,6 +12,7 @@ from joserfc import jwk
 from tests.support.access import end_of
 from tests.support.api import refusal, until
 from tests.support.issuer import JOB, TEAMS, bind, issuer, new_key, sign_in, site
+from tests.support.web_cluster import web_cluster
 from tocsin._transport.oidc import nonce_of
 from tocsin.access import AccessPolicy, Binding, NamespacePolicy
 from tocsin.errors import InvalidArgument
@@ -118,6 +119,15 @@ async def test_bindings_match_all_conditions_of_their_own_issuer(site, issuer):
         (nested | {"groups": "ops"}, ["backup"]),
     ):
         assert await roles_of(await sign_in(teams, issuer.token(**claims))) == roles
+
+
+async def test_an_unverified_address_does_not_satisfy_require(tmp_path, issuer):
+    more = issuer.settings().replace("private: true", "require: {email: ann@example.com}")
+    async with web_cluster(tmp_path, secured=True, web=False, more=more) as found:
+        await bind(found.teams, TEAMS)
+        await sign_in(found.teams, issuer.token(email_verified=True))
+        error = await refusal(sign_in(found.teams, issuer.token(email_verified=False)))
+        assert error.detail["check"] == "require"
 
 
 async def test_the_principal_is_a_hash_and_the_log_shows_a_name(site, issuer):

@@ -91,7 +91,10 @@ class IdToken:
         url, named = self.claims.get("iss"), self.claims.get("aud")
         same = [each for each in issuers if each.url == url]
         if not same:
-            raise _refused("issuer", f"its issuer {quoted(url)} is not in the cluster file")
+            why = f"its issuer {quoted(url)} is not in the cluster file"
+            if near := [e.url for e in issuers if e.url.rstrip("/") == str(url).rstrip("/")]:
+                why += f", which has {near[0]}; they must match exactly"
+            raise _refused("issuer", why)
         audiences = named if isinstance(named, list) else [named]
         for each in same:
             # With several audiences, the token may have been given to any of the others.

@@ -135,6 +135,10 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
         return None
     token.check(now_s, nonce_secret)
     issuer, claims = token.issuer, _flattened(token.claims)
+    names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
+    display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
+    if "false" in claims.get("email_verified", ()):
+        claims.pop("email", None)  # Anybody could have typed it.
     for claim, value in (issuer.require or {}).items():
         if value not in claims.get(claim, ()):
             message = f"the ID token was refused: its claim {claim} lacks the required value"
@@ -146,10 +150,6 @@ def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) 
             f"{issuer.contact} to have the provider send only the groups that Tocsin uses",
             detail={"check": "groups"},
         )
-    names = (*claims.get(issuer.name_claim, ()), *claims.get("preferred_username", ()))
-    display_name = oidc.quoted(next(filter(None, names), token.claims["sub"]), DISPLAY_NAME_MAX)
-    if "false" in claims.get("email_verified", ()):
-        claims.pop("email", None)  # Anybody could have typed it.
     claims[GROUP] = claims.get(issuer.groups_claim, {})
     digest = hashlib.sha256(json.dumps([issuer.url, token.claims["sub"]]).encode()).hexdigest()
     return Identity(issuer, SIGNED_IN_PREFIX + digest[:32], display_name, claims)

@@ -156,6 +156,8 @@ def _no_role(who: Identity) -> RequestError:
     shown = ", ".join(quoted(each, 60) for each in groups[:GROUPS_SHOWN]) or "none"
     if len(groups) > GROUPS_SHOWN:
         shown += f" and {len(groups) - GROUPS_SHOWN} more"
+    if not (who.issuer.workload or who.issuer.groups_claim in who.claims):
+        shown += f"; the ID token has no claim {who.issuer.groups_claim}"
     contact = who.issuer.contact
     return RequestError(
         "NO_ROLE",

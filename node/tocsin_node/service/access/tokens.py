@@ -53,7 +53,10 @@ def invalid_token(state: State, sha256: str, now_ms: int) -> RequestError:
         return RequestError("UNAUTHENTICATED", f"the session {why}; run tocsin login")
     token = state.access.tokens.get(sha256[:TOKEN_ID_LENGTH])
     if token is None or token.sha256 != sha256:
-        return RequestError("UNAUTHENTICATED", "the token is not known to this cluster")
+        message = "the token is not known to this cluster"
+        if state.access.sign_ins.bindings:  # A session is forgotten once it has ended.
+            message += "; if it is from a sign-in, the session has ended: run tocsin login"
+        return RequestError("UNAUTHENTICATED", message)
     why = {
         "expired": "has expired",
         "suspended": "was suspended by a restore; an admin must run tocsin token reactivate",
