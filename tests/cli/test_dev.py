@@ -119,11 +119,18 @@ def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
 
     save("jobs/all.yaml", "job: [")
     options = ["--reload", "--secrets-dir=secrets", "--destinations-dir=destinations"]
+    options.append("--label=role=web")
     with dev("jobs/all.yaml", *options, prints="ready:") as process, Client() as client:
         assert "invalid YAML" in Path("log").read_text()
         old = "- {job: old, command: date}\n"
         assert saving(script + old, prints="loaded") == ["default/old", "default/script"]
         assert output("script") == "8\n"
+        fleet = "- {job: fleet, each_host: {role: web}, command: echo on $TOCSIN_HOST}\n"
+        saving(script + old + fleet, prints="loaded")
+        until(lambda: any(host.queue == "default" for host in client.list_hosts()))
+        client.trigger("fleet").wait(timeout=90, check=True)
+        until(lambda: "    on localhost\n" in Path("log").read_text())
+        saving(script + old, prints="loaded")
         for broken in ("", "- {job: script, command: date, cron: '99 * * * *'}"):
             assert saving(broken, prints="keep running") == ["default/old", "default/script"]
 

@@ -8,6 +8,7 @@ import click
 
 from tocsin.cli import _output
 from tocsin.cli._children import Child
+from tocsin_node.leader.dispatch.features import HOST_QUEUES_MAX
 
 PYTHON = "Python"
 
@@ -17,15 +18,22 @@ class Workers:
 
     Args:
         commands: By kind, the arguments of `tocsin worker`. The built-in kinds also get `--queue`.
+        host: The arguments that make the workers one host, for `each_host` jobs.
     """
 
     def __init__(
-        self, children: list[Child], commands: Mapping[str, Sequence[str]], *, verbose: bool
+        self,
+        children: list[Child],
+        commands: Mapping[str, Sequence[str]],
+        *,
+        host: Sequence[str],
+        verbose: bool,
     ) -> None:
         self.queues: list[str] = []
         self.current: dict[str, Child] = {}
         self._children = children
         self._commands = commands
+        self._host = host
         self._verbose = verbose
 
     def serve(self, queues: Sequence[str]) -> None:
@@ -53,7 +61,8 @@ class Workers:
 
     def _start(self, kind: str) -> None:
         queues = [] if kind == PYTHON else [f"--queue={queue}" for queue in self.queues]
-        arguments = ["worker", *self._commands[kind], *queues]
+        host = self._host if kind != "notify" and len(self.queues) <= HOST_QUEUES_MAX else []
+        arguments = ["worker", *self._commands[kind], *queues, *host]
         child = Child(f"{kind} worker", *arguments, verbose=self._verbose or kind == PYTHON)
         self._children.append(child)
         self.current[kind] = child

@@ -9,7 +9,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,7 @@ from tocsin.cli._files import BadInput
 from tocsin.cli._grants import QUEUES, grant
 from tocsin.cli._options import Settings, pass_settings, zone_option
 from tocsin.cli._runs import output_of
-from tocsin.cli._worker_options import destinations_dir_option, secrets_dir_option
+from tocsin.cli._worker_options import destinations_dir_option, host_options, secrets_dir_option
 from tocsin.cli.run import print_change
 from tocsin.client import AsyncClient, Client
 from tocsin.errors import TocsinError
@@ -38,6 +38,7 @@ from tocsin_node.security import provision
 
 CLUSTER_FILE = FOLDER / "cluster.yaml"
 NODE = "n1"
+HOST = "localhost"
 LOOPBACK = ("127.0.0.0/8", "::1/128")
 START_S = 60.0
 STEP_S = 2.0  # for the calls that repeat, so that a dead node is noticed soon
@@ -77,6 +78,7 @@ class _Source(click.Path):
     metavar="CIDR",
     help="Allow requests to this network, besides loopback and public addresses.  [repeatable]",
 )
+@host_options
 @click.option("-v", "--verbose", is_flag=True, help="Show all log messages.")
 @zone_option
 @pass_settings
@@ -90,6 +92,8 @@ def dev(
     destinations_dir: Path | None,
     tz: str | None,
     networks: Sequence[str],
+    host: str | None,
+    labels: Mapping[str, str],
     verbose: bool,
 ) -> None:
     """Run a local node with shell, HTTP and notification workers, and print runs until Ctrl-C.
@@ -133,7 +137,8 @@ def dev(
         commands = _built_in(secrets, destinations_dir, networks)
         if reference is not None:
             commands[PYTHON] = [*_application(reference, reload=reload is not False), *secrets]
-        workers = Workers(children, commands, verbose=verbose)
+        as_host = [f"--host={host or HOST}", *(f"--label={k}={v}" for k, v in labels.items())]
+        workers = Workers(children, commands, host=as_host, verbose=verbose)
         watch = _reload.Watch(files.files if files and reload is not False else list)
         with settings.client() as client, replace(settings, timeout_s=STEP_S).client() as quick:
             stored = ((job.name, job.queue) for job in client.list_jobs())
@@ -285,7 +290,7 @@ async def _supervise(
 
 async def _print_runs(settings: Settings, revision: int, waiting: set[tuple[str, str]]) -> None:
     async with AsyncClient(CLUSTER_FILE, credentials=CREDENTIALS, timeout=START_S) as client:
-        async for changes in client.watch_runs(from_revision=revision):
+        async for changes in client.watch_runs(filter="child=any", from_revision=revision):
             for run in changes.runs:
                 if run.state is RunState.PENDING:
                     waiting.add((run.job, run.queue))

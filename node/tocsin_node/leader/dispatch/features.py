@@ -15,6 +15,7 @@ Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
 HOST_PREFIX = "host:"  # the node adds such a feature to a session; a worker cannot claim it
+HOST_QUEUES_MAX = 16  # of a worker with a host name
 
 
 def host_feature(host: str) -> str:

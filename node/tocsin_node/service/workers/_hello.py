@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
-from tocsin_node.leader.dispatch.features import HOST_PREFIX
+from tocsin_node.leader.dispatch.features import HOST_PREFIX, HOST_QUEUES_MAX
 from tocsin_node.leader.dispatch.sessions import Session, WorkerStream
 from tocsin_node.service.workers._reports import (
     RUN_NAME_LENGTH_MAX,
@@ -15,7 +15,6 @@ from tocsin_node.service.workers._reports import (
 
 NAME_LENGTH_MAX = 128
 QUEUES_MAX = 1_000
-HOST_QUEUES_MAX = 16
 HANDLERS_MAX = 1_000
 SLOTS_MAX = 10_000
 FEATURES_MAX = 64
