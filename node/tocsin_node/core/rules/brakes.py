@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tocsin_node.core.model import EventKind, Run, RunState
-from tocsin_node.core.rules import holds, notifications
+from tocsin_node.core.rules import holds, needs, notifications
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.state import State
 
@@ -17,6 +17,8 @@ def run_ended(state: State, run: Run, streak: int) -> None:
     job = state.job(run.job)
     if run.state is not RunState.FAILED or job is None or holds.is_holding(state, job.name):
         return
+    if needs.unmet_cause(run):
+        return  # the fault is upstream, and a hold would outlast its repair
     if 0 < job.template.pause_after_failures <= streak:
         note = f"{NOTE} after " + (
             f"{streak} failed runs in a row" if streak > 1 else "a failed run"
