@@ -7,6 +7,9 @@ import pytest
 from tocsin import Need
 from tocsin._specs.errors import SpecError
 from tocsin._specs.values import NEED
+from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.admission import RequestError
+from tocsin_node.service import newer_fields
 
 
 @pytest.mark.parametrize(
@@ -78,3 +81,44 @@ async def test_needs_are_added_to_a_job_backfilled_and_removed(team):
     assert sorted(team.started) == ["a"] * 3 + ["b"] * 3
     team.tocsin("job update b --unset needs")
     assert not (await team.client.get_job("b")).needs
+
+
+async def test_a_trigger_says_that_it_bypasses_the_needs(team):
+    team.tocsin("job create a --cron @daily --handler work")
+    team.tocsin("job create b --cron @daily --handler work --needs a")
+    assert "does not wait for default/a" in team.tocsin("job trigger b").stderr
+    assert team.tocsin("job trigger a").stderr == ""
+
+
+async def test_a_backfill_explains_why_an_interval_has_no_earlier_times(team):
+    team.tocsin("job create a --every 1h --handler work")
+    backfill = "job backfill a --from 2026-12-31 --again --dry-run"
+    assert "counts from the job's creation" in team.tocsin(backfill).stdout
+    team.tocsin("job update a --every 1h --start 2026-12-31T00:00Z")
+    assert "would run 31 occurrences" in team.tocsin(backfill).stdout
+
+
+async def test_unmet_needs_do_not_pause_a_job(team):
+    team.tocsin("job create a --cron @hourly --handler work --max-attempts 1")
+    options = "--needs a:on_failure=fail --pause-after-failures 1"
+    team.tocsin(f"job create b --cron @hourly --handler work {options}")
+    team.failing.add("a")
+    await team.cluster.advance(3_605)
+    assert (await team.client.get_run("b/20270101T070000Z")).state == "FAILED"
+    assert not (await team.client.get_job("b")).paused
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        job_pb2.CreateJobRequest(job={"needs": [{"job": "a"}]}),
+        job_pb2.UpdateJobRequest(job={"needs_timeout": {"seconds": 60}}),
+        job_pb2.BackfillJobRequest(downstream=True),
+        run_pb2.RetryRunsRequest(downstream=True),
+        run_pb2.RetryRunsRequest(ignore_needs=True),
+    ],
+)
+def test_a_request_about_needs_is_not_forwarded_to_an_older_leader(message):
+    newer_fields.refuse(message, 6)
+    with pytest.raises(RequestError, match="too old"):
+        newer_fields.refuse(message, 5)

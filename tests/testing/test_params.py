@@ -310,3 +310,14 @@ async def test_a_bare_name_in_after_means_default_only_if_that_job_exists(cluste
     assert await upstream("b/load") == "default/extract"
     circle = "- {job: c/x, after: [y], handler: h}\n- {job: c/y, after: [x], handler: h}"
     assert "cycle" in (await cluster.tocsin("job apply -f -", circle, exit_code=2)).stderr
+
+
+async def test_a_handler_that_lacks_a_parameter_is_told_to_add_it(cluster):
+    worker = Worker()
+    worker.add_handler("h", lambda ctx, region: ctx.params["pages"])
+    await cluster.serve(worker)
+    await cluster.client.apply_job("j", handler="h", params=PARAMS[:2])
+    run = await cluster.client.trigger("j")
+    await cluster.advance(1)
+    message = (await cluster.client.get_run(run.name)).attempts[0].error.message
+    assert "must take each of the job's params (pages, region) as a keyword argument" in message

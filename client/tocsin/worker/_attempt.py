@@ -569,10 +569,10 @@ def call_arguments(
         _check_fit(function, tuple(arguments))
     except TypeError as error:
         # Another worker, of a newer version, may take them: so another attempt can help.
-        raise AttemptFailed(
-            f"the payload does not match the parameters of handler {name!r}: {misfit(error)}",
-            kind=ARGUMENTS_INVALID,
-        ) from None
+        message = f"the payload does not match the parameters of handler {name!r}: {misfit(error)}"
+        if names := ", ".join(sorted(context.params)):
+            message += f"; it must take each of the job's params ({names}) as a keyword argument"
+        raise AttemptFailed(message, kind=ARGUMENTS_INVALID) from None
     return functools.partial(function, context, **arguments)
 
 

@@ -7,16 +7,18 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from tocsin.v1 import job_pb2
+from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.service import status
 
 _INPUT = ("params", "args", "env")
 # The fields of schema 6 without which a run would do something else than was asked.
 _FIELDS: dict[type[Message], tuple[str, ...]] = {
-    job_pb2.Job: ("params", "needs", "parts", "each_host"),
+    job_pb2.Job: ("params", "needs", "needs_timeout", "parts", "each_host"),
     job_pb2.TriggerJobRequest: _INPUT,
     job_pb2.TriggerJobsRequest.Trigger: _INPUT,
+    job_pb2.BackfillJobRequest: ("downstream",),
+    run_pb2.RetryRunsRequest: ("ignore_needs", "downstream"),
 }
 
 

@@ -12,7 +12,8 @@ from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.types import Backfill
+from tocsin.schedule import Every
+from tocsin.types import Backfill, Job
 
 WATCH_EVERY_S = 1.0
 DAY_S = 86_400
@@ -32,7 +33,8 @@ ASK_ABOVE = 100  # occurrences
 @click.option(
     "--again",
     is_flag=True,
-    help="Include occurrences that already ran or that predate the job.",
+    help="Include occurrences that already ran or that predate the job. An --every schedule has "
+    "none before its start.",
 )
 @click.option(
     "--downstream",
@@ -107,7 +109,7 @@ def backfill(
             if dry_run or not counted.total_count:
                 words = f"would run {_times(counted.total_count)}"
                 if not counted.total_count and again:
-                    words = "nothing to run: the schedule has no occurrences in this range"
+                    words = _why_no_times(client.get_job(name), from_time)
                 elif not counted.total_count:
                     words = "nothing to run: no missed occurrences; --again reruns the range"
                 _show(settings, counted, words)
@@ -133,6 +135,17 @@ def backfill(
         _output.note(f"no backfill found for {name}")
         return
     _show(settings, found, _words(found))
+
+
+def _why_no_times(job: Job, from_time: datetime) -> str:
+    words = "nothing to run: the schedule has no occurrences in this range"
+    counts_from_creation = any(isinstance(s, Every) and not s.start_time for s in job.schedules)
+    if counts_from_creation and job.create_time and from_time < job.create_time:
+        words += (
+            f"; its interval counts from the job's creation at {shown_instant(job.create_time)}, "
+            "so give it an earlier --start or use --cron"
+        )
+    return words
 
 
 def _note_end(counted: Backfill, to_time: datetime | None) -> None:

@@ -26,6 +26,8 @@ from tocsin.cli._runs import exit_code, print_run, wait_for
 from tocsin.cli._values import DURATION, INSTANT, usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job import _run_input
+from tocsin.client import Client
+from tocsin.errors import TocsinError
 from tocsin.types import (
     Run,
 )
@@ -189,6 +191,7 @@ def trigger(
             )
         if run.due_time is not None and (at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
+        _note_bypassed_needs(client, run)
         if missing := missing_worker(client, run):
             _output.note(missing)
         if wait:
@@ -202,6 +205,18 @@ def trigger(
     )
     if wait:
         ctx.exit(exit_code(run))
+
+
+def _note_bypassed_needs(client: Client, run: Run) -> None:
+    try:
+        needs = client.get_job(run.job).needs
+    except TocsinError:
+        return  # the run exists, so the command has succeeded
+    if names := ", ".join(need if isinstance(need, str) else need.job for need in needs):
+        _output.note(
+            f"warning: a triggered run does not wait for {names}; "
+            "to run a scheduled time after its needs, use tocsin job backfill"
+        )
 
 
 @click.command("move-runs", short_help="Move waiting runs to a job's current definition.")
