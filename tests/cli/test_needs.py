@@ -122,3 +122,13 @@ def test_a_request_about_needs_is_not_forwarded_to_an_older_leader(message):
     newer_fields.refuse(message, 6)
     with pytest.raises(RequestError, match="too old"):
         newer_fields.refuse(message, 5)
+
+
+async def test_deleting_a_needed_job_says_what_happens_to_the_other(team):
+    team.tocsin("job create a --cron @daily --handler work")
+    team.tocsin("job create b --cron @daily --handler work --needs a")
+    team.tocsin("job create c --handler work --after a")
+    assert team.tocsin("job delete a --yes").stderr.splitlines()[:2] == [
+        "warning: each run of default/b will wait for a and then fail; remove that need",
+        "warning: a will no longer trigger default/c",
+    ]

@@ -321,3 +321,9 @@ async def test_a_handler_that_lacks_a_parameter_is_told_to_add_it(cluster):
     await cluster.advance(1)
     message = (await cluster.client.get_run(run.name)).attempts[0].error.message
     assert "must take each of the job's params (pages, region) as a keyword argument" in message
+
+
+async def test_a_variable_that_a_parameter_would_replace_is_refused(cluster):
+    await cluster.tocsin("job create j --command true --param zip=a")
+    result = await cluster.tocsin("job trigger j --env TOCSIN_PARAM_ZIP=b", exit_code=2)
+    assert "set zip as a parameter" in result.stderr

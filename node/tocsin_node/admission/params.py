@@ -106,6 +106,8 @@ def merged(
     if env and spec.handler != shell_payload.HANDLER:
         faults.add(f"{field}env", "the job does not run a command")
     elif env:
+        for name in (p.name for p in spec.params if f"TOCSIN_PARAM_{p.name.upper()}" in env):
+            faults.add(f"{field}env", f"set {name} as a parameter, not as a variable")
         try:
             command = ShellPayload.from_json_bytes(payload)
             payload = replace(command, env={**command.env, **env}).to_json_bytes()

@@ -32,6 +32,8 @@ from tocsin.types import (
     Run,
 )
 
+DEPENDANTS_SHOWN = 5
+
 
 @click.command(short_help="Delete jobs.")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs)
@@ -48,7 +50,7 @@ from tocsin.types import (
 def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool, yes: bool) -> None:
     """Delete jobs in the order given, stopping at the first error.
 
-    Asks for confirmation if a remaining job depends on a deleted one through --after.
+    Asks for confirmation if a remaining job depends on a deleted one through --after or --needs.
 
     \b
     Examples:
@@ -60,20 +62,39 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_running: bool,
         for name in names:
             left = [each for each in client.dependants_of(name) if each not in gone]
             if left:
-                _refuse_or_warn(name, left, yes=yes)
+                _refuse_or_warn(client, name, left, yes=yes)
             client.delete_job(name, cancel_active_runs=cancel_running)
             _output.note(f"deleted {name}")
 
 
-def _refuse_or_warn(name: str, dependants: Sequence[str], *, yes: bool) -> None:
-    """Of jobs that would wait for ever: a question on a terminal, else `--yes` is needed."""
-    more = f" and {len(dependants) - 5} more" if len(dependants) > 5 else ""
-    names = ", ".join(dependants[:5]) + more
-    if yes:
+def _refuse_or_warn(client: Client, name: str, dependants: Sequence[str], *, yes: bool) -> None:
+    """Warns about the jobs that depend on one. Asks on a terminal, and otherwise needs `--yes`."""
+    shown = dependants[:DEPENDANTS_SHOWN]
+    needing = [each for each in shown if parent_of(name) in _needed_by(client, each)]
+    following = [each for each in shown if each not in needing]
+    more = f" and {len(dependants) - len(shown)} more" if len(dependants) > len(shown) else ""
+    names = ", ".join(following) + more
+    question = f"delete {name} anyway?"
+    if needing:
+        waiting = ", ".join(needing) + ("" if following else more)
+        _output.note(
+            f"warning: each run of {waiting} will wait for {name} and then fail; remove that need"
+        )
+    if following and yes:
         _output.note(f"warning: {name} will no longer trigger {names}")
-        return
-    question = f"{names} would no longer be triggered; delete {name} anyway?"
-    _output.confirm(question, refusal=f"{question} pass --yes to confirm")
+    elif following:
+        question = f"{names} would no longer be triggered; {question}"
+    if not yes:
+        _output.confirm(question, refusal=f"{question} pass --yes to confirm")
+
+
+def _needed_by(client: Client, name: str) -> list[str]:
+    """The jobs that a job needs. It serves only warnings, so a failed call yields none."""
+    try:
+        needs = client.get_job(name).needs
+    except TocsinError:
+        return []
+    return [need if isinstance(need, str) else need.job for need in needs]
 
 
 @click.command(short_help="Run a job now or later.")
@@ -191,7 +212,11 @@ def trigger(
             )
         if run.due_time is not None and (at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
-        _note_bypassed_needs(client, run)
+        if needed := ", ".join(_needed_by(client, run.job)):
+            _output.note(
+                f"warning: a triggered run does not wait for {needed}; "
+                "to run a scheduled time after its needs, use tocsin job backfill"
+            )
         if missing := missing_worker(client, run):
             _output.note(missing)
         if wait:
@@ -205,18 +230,6 @@ def trigger(
     )
     if wait:
         ctx.exit(exit_code(run))
-
-
-def _note_bypassed_needs(client: Client, run: Run) -> None:
-    try:
-        needs = client.get_job(run.job).needs
-    except TocsinError:
-        return  # the run exists, so the command has succeeded
-    if names := ", ".join(need if isinstance(need, str) else need.job for need in needs):
-        _output.note(
-            f"warning: a triggered run does not wait for {names}; "
-            "to run a scheduled time after its needs, use tocsin job backfill"
-        )
 
 
 @click.command("move-runs", short_help="Move waiting runs to a job's current definition.")
