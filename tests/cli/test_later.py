@@ -19,7 +19,7 @@ def test_trigger_passes_the_time_and_prints_it(tocsin, client, option, value, wh
     calls = []
 
     def trigger(name, **options):
-        calls.append({key: value for key, value in options.items() if value is not None})
+        calls.append({key: value for key, value in options.items() if value not in (None, {})})
         return make_run()
 
     client.trigger = trigger
