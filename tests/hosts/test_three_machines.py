@@ -1,4 +1,7 @@
-"""Follows "Set up" in the deployment guide word for word, then cuts off the leader and a worker."""
+"""Follows "Set up" in the deployment guide word for word, then cuts off the leader and a worker.
+
+An `each_host` job runs beside the others.
+"""
 
 import re
 import shlex
@@ -14,6 +17,7 @@ from tests.support.hosts import healthy_leader, until
 NODES = {"n1": "a.example", "n2": "b.example", "n3": "c.example"}
 # Runs overlap, so that every cut interrupts some.
 TICK = 'echo "$TOCSIN_RUN $TOCSIN_NOMINAL_TIME $TOCSIN_FENCING_TOKEN" >> "$HOME/ticks"; sleep 3'
+EACH = 'echo "$TOCSIN_RUN $TOCSIN_COVERS_FROM $TOCSIN_COVERS_TO" >> "$HOME/each"'
 
 
 class Tick(NamedTuple):
@@ -50,8 +54,7 @@ def ticks(worker):
     path = worker.home / "ticks"
     lines = path.read_text().splitlines() if path.exists() else []
     return [
-        Tick(run, int(datetime.fromisoformat(nominal).timestamp()), int(token))
-        for run, nominal, token in map(str.split, lines)
+        Tick(run, seconds(nominal), int(token)) for run, nominal, token in map(str.split, lines)
     ]
 
 
@@ -61,6 +64,62 @@ def until_each_starts_a_new_run(*workers):
         f"new runs start on {[worker.name for worker in workers]}",
         lambda: all(any(tick.second > now for tick in ticks(worker)) for worker in workers),
     )
+
+
+def start_each_host_job(client, direct, balanced):
+    shell = "tocsin worker shell --credentials workers.cred --label role=web --host"
+    direct.start(f"{shell} {direct.name}")
+    balanced.start(f"{shell} {balanced.name} -e lb.example:7102")
+    until("both hosts join", lambda: len(client.json("tocsin host list")) == 2)
+    client.run(
+        "tocsin job create each --cron '*/2 * * * * *' --each-host role=web --overlap queue_all "
+        f"--misfire all --lease 10s --command {shlex.quote(EACH)}"
+    )
+
+
+def covered(worker):
+    """Each run of the `each_host` job that a host executed, with the times that it covered."""
+    path = worker.home / "each"
+    lines = path.read_text().splitlines() if path.exists() else []
+    return [
+        (run, range(seconds(first), seconds(last) + 1, 2))
+        for run, first, last in map(str.split, lines)
+    ]
+
+
+def seconds(text):
+    return int(datetime.fromisoformat(text).timestamp())
+
+
+def children_on(client, worker):
+    return client.json(f"tocsin run list each --filter host={worker.name} --limit 0")
+
+
+def missed_since(client, worker, since):
+    return [
+        child["parent"]
+        for child in children_on(client, worker)
+        if child["stateReason"].startswith("host-absent") and seconds(child["nominalTime"]) > since
+    ]
+
+
+def check_each_host_job(client, workers):
+    client.run("tocsin job pause each")
+    until("its runs end", lambda: not int(client.json("tocsin job get each")["activeRunCount"]))
+    parents = client.json("tocsin run list each --limit 0")
+    times = {seconds(parent["nominalTime"]) for parent in parents}
+    assert sorted(times) == list(range(min(times), max(times) + 1, 2))
+    for worker in workers:
+        children = children_on(client, worker)
+        assert sorted(child["parent"] for child in children) == sorted(p["name"] for p in parents)
+        executed = Counter(run for run, _ in covered(worker))
+        assert all(run.endswith(f"@{worker.name}") for run in executed)
+        assert all(executed[child["name"]] <= child["attemptCount"] for child in children)
+        succeeded = {child["name"] for child in children if child["state"].endswith("SUCCEEDED")}
+        spans = {run: span for run, span in covered(worker) if run in succeeded}
+        assert Counter(second for span in spans.values() for second in span) == Counter(times)
+        print(f"{worker.name}: {len(times)} occurrences in {executed.total()} executions")
+    client.run("tocsin job delete each")
 
 
 def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
@@ -79,6 +138,7 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
         "tocsin job create tick --every 1s --overlap allow --misfire all --lease 10s "
         f"--max-attempts 5 --command {shlex.quote(TICK)}"
     )
+    start_each_host_job(client, *workers)
     until_each_starts_a_new_run(*workers)
 
     # The second cut also shows that the restored node counts towards the quorum again.
@@ -95,13 +155,20 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
 
     until_each_starts_a_new_run(direct)
     direct.cut()
-    interrupted = ticks(direct)[-1]
+    interrupted, down_since = ticks(direct)[-1], time.time()
     until(
         "the other worker retries the interrupted run",
         lambda: any(tick.run == interrupted.run for tick in ticks(balanced)),
     )
+    until("three occurrences are missed", lambda: missed_since(client, direct, down_since)[2:])
+    newest = missed_since(client, direct, down_since)[0]
+    until("the other host runs", lambda: any(r.startswith(newest) for r, _ in covered(balanced)))
     direct.restore()
     until_each_starts_a_new_run(*workers)
+    up_since = time.time()
+    until("the host catches up", lambda: any(span[-1] > up_since for _, span in covered(direct)))
+    assert max(len(span) for _, span in covered(direct)) >= 4
+    check_each_host_job(client, workers)
 
     def runs(arguments=""):
         return client.json(f"tocsin run list {arguments} --limit 0")
@@ -116,9 +183,9 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
 
     # The workers' own records, independent of the ledger.
     started = ticks(direct) + ticks(balanced)
-    seconds = sorted({tick.second for tick in started})
-    assert seconds == list(range(seconds[0], seconds[-1] + 1))
-    assert len({tick.run for tick in started}) == len(seconds)
+    times = sorted({tick.second for tick in started})
+    assert times == list(range(times[0], times[-1] + 1))
+    assert len({tick.run for tick in started}) == len(times)
     assert len(set(started)) == len(started)
     repeated = {run for run, count in Counter(tick.run for tick in started).items() if count > 1}
     partitioned = {t.run for t in ticks(direct) if abs(t.second - interrupted.second) <= 5}
@@ -135,4 +202,4 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
         ]
         assert accepted == [max(tick.token for tick in started if tick.run == run["name"])]
     assert [process.args[-1] for process in network.processes if process.poll() is not None] == []
-    print(f"{len(seconds)} occurrences, {len(repeated)} retried")
+    print(f"{len(times)} occurrences, {len(repeated)} retried")
