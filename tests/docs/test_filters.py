@@ -27,7 +27,7 @@ def test_terms(title, parse, allowed):
     parse(" ".join(terms), faults)
     faults.refuse_if_any()
     keys = set(re.findall(r"\b[a-z_]+\b", allowed.replace("{key}", "")))
-    keys -= {"a", "and", "as", "false", "or", "such", "time", "true", "with"}
+    keys -= {"a", "and", "any", "as", "false", "or", "such", "time", "true", "with"}
     assert {re.match(r"\w+", term)[0] for term in terms} == keys
 
 
