@@ -1,12 +1,15 @@
 """`parts` and `each_host` through the client, real workers and the leader's loops."""
 
 import asyncio
+import re
 from collections import Counter
 from datetime import timedelta
 
 import pytest
 
+from tests.docs.pages import ROOT
 from tocsin import Children, Job, Part, Permanent, RunState, Worker
+from tocsin._specs.job_documents import read_documents
 from tocsin.errors import ApiError, InvalidArgument, NotFound
 from tocsin.schedule import Cron
 from tocsin.testing import Cluster, run_handler
@@ -274,3 +277,22 @@ def test_a_command_learns_its_part_and_host():
         "TOCSIN_PART_COUNT": "2",
     }
     assert run_handler(variables, as_host="web1").result["TOCSIN_HOST"] == "web1"
+
+
+async def test_the_jobs_of_the_guide_run():
+    page = (ROOT / "docs/guide/fan-out.md").read_text()
+    documents = read_documents({"guide": "---\n".join(re.findall(r"(?s)```yaml\n(.*?)```", page))})
+    calls = Counter()
+
+    async def shell(ctx, payload):
+        calls[ctx.job, ctx.host] += 1
+        return b""
+
+    worker = Worker(queues=["default", "web"], slots=16, host="web1", labels={"role": "frontend"})
+    worker.add_handler("shell", shell, raw=True)
+    async with Cluster.embedded(now="2027-03-01T02:30:00Z") as c:
+        await c.serve(worker)
+        for document in documents:
+            await c.client.apply_job(document.job)
+        await c.advance("1h")
+    assert calls == {("default/reindex", ""): 16, ("default/rotate-logs", "web1"): 1}

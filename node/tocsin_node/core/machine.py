@@ -290,6 +290,7 @@ _CHECKS: dict[type[Command], Callable[[State, Any], Rejected | None]] = {
     SetCalendar: calendars.set_refusal,
     DeleteCalendar: calendars.delete_refusal,
     AdvanceFence: fences.refusal,
+    RemoveHost: hosts.cannot_remove,
     CancelRuns: lambda state, command: None,  # but that its request id is another's
     RetryRuns: lambda state, command: None,
     SweepRuns: lambda state, command: None,

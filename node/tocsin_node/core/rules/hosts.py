@@ -61,14 +61,20 @@ def mark_absent(state: State, command: HostsAbsent) -> Result:
 def remove(state: State, command: RemoveHost) -> Result:
     if (known := checks.known_request(state, command.request, {}, "")) is not None:
         return known
-    if not (found := named(state, command.name, command.queue)):
-        where = f"queue {command.queue}" if command.queue else "the roster"
-        message = f"no host {command.name} in {where}"
-        return Rejected(Reason.HOST_NOT_FOUND, message, {"host": command.name})
-    for host in found:
+    if (refused := cannot_remove(state, command)) is not None:
+        return refused
+    for host in named(state, command.name, command.queue):
         state.roster.drop(host)
     checks.remember(state, command.request, command.name)
     return Applied()
+
+
+def cannot_remove(state: State, command: RemoveHost) -> Rejected | None:
+    if named(state, command.name, command.queue):
+        return None
+    where = f"queue {command.queue}" if command.queue else "the roster"
+    message = f"no host {command.name} in {where}"
+    return Rejected(Reason.HOST_NOT_FOUND, message, {"host": command.name})
 
 
 def named(state: State, name: str, queue: str) -> list[Host]:

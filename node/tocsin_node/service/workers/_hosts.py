@@ -8,6 +8,7 @@ from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
+from tocsin_node.core import machine
 from tocsin_node.core.command import JoinHost, RemoveHost, digest
 from tocsin_node.core.rules import hosts
 from tocsin_node.leader.dispatch.features import host_feature
@@ -98,12 +99,16 @@ async def remove_host(
     faults.refuse_if_any()
     body = digest("RemoveHost", name, request.queue)
     key = context.request_key(request.request_id, body, replica.clock.now_ms())
+    command = RemoveHost(key, name, request.queue)
+    await replica.engine.read_barrier(timeout=context.timeout_s())
+    if (refused := machine.refusal(replica.state, command)) is not None:
+        raise status.of_rejected(refused)
     found = hosts.named(replica.state, name, request.queue)
     is_connected = any((host.queue, name) in sessions.by_host for host in found)
     if is_connected and replica.state.requests.find(key) is None:
         message = f"host {name} is connected and would join again; stop its workers first"
         raise RequestError("HOST_CONNECTED", message, detail={"host": name})
-    await replica.execute(RemoveHost(key, name, request.queue), timeout=context.timeout_s())
+    await replica.execute(command, timeout=context.timeout_s())
     sessions.on_hosts()
 
 
