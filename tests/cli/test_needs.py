@@ -132,3 +132,11 @@ async def test_deleting_a_needed_job_says_what_happens_to_the_other(team):
         "warning: each run of default/b will wait for a and then fail; remove that need",
         "warning: a will no longer trigger default/c",
     ]
+
+
+async def test_pruning_warns_about_a_job_of_another_namespace_that_needs_it(team):
+    team.tocsin("job apply -f -", FILE)
+    team.tocsin("job create other/mail --cron @daily --handler work --needs team/report")
+    kept = FILE.partition("---\n")[2]
+    result = team.tocsin("job apply -f - --prune --namespace team --dry-run", kept)
+    assert "warning: --prune deletes team/report, but other/mail runs after it" in result.stderr

@@ -297,7 +297,7 @@ class JobCalls(RunCalls):
         return _convert.from_job(response.job)
 
     async def dependants_of(self, name: str) -> list[str]:
-        """Returns the sorted names of the first 100 jobs that list this job in `after`.
+        """Returns the sorted names of the first 100 jobs that list it in `after` or `needs`.
 
         Raises:
             NotFound: The job does not exist.

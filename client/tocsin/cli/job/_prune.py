@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -34,6 +35,12 @@ def plan(
                     f"--prune would delete {other}, but {name} runs after it; "
                     f"define {other} in the files, or remove the dependency"
                 )
+    for name in obsolete:
+        # Another team's job must not block this team's deployment.
+        with contextlib.suppress(NotFound):
+            for other in client.dependants_of(name):
+                if other not in stored:
+                    _output.note(f"warning: --prune deletes {name}, but {other} runs after it")
     return list(obsolete.values())
 
 
