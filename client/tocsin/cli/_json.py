@@ -120,7 +120,7 @@ def _filled(value: object) -> Message:
     if isinstance(value, Param):
         return to_param(value)
     message = next(MESSAGES[kind] for kind in type(value).__mro__ if kind in MESSAGES)()
-    converted = to_job(value) if isinstance(value, types.Job) else None
+    converted: Message | None = to_job(value) if isinstance(value, types.Job) else None
     for field in message.DESCRIPTOR.fields:
         if converted is None or field.name not in _CONVERTED:
             _set(message, field, getattr(value, field.name))
