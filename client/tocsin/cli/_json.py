@@ -124,7 +124,7 @@ def _filled(value: object) -> Message:
     for field in message.DESCRIPTOR.fields:
         if converted is None or field.name not in _CONVERTED:
             _set(message, field, getattr(value, field.name))
-        elif _is_repeated(field) or converted.HasField(field.name):
+        elif field in dict(converted.ListFields()):
             getattr(message, field.name).MergeFrom(getattr(converted, field.name))
     return message
 
