@@ -176,3 +176,13 @@ def test_the_command_loads_the_application_and_leaves_the_broker_alone(tmp_path,
     else:
         assert (done.returncode, done.stdout) == (2, "")
         assert "NameError" in done.stderr
+
+
+def test_a_task_that_the_application_does_not_define_is_pointed_out():
+    app = new_app()
+
+    @app.task(name="known", shared=False)
+    def known(): ...
+
+    assert "does not define it" in findings(one(app, task="typo"), "same")["task typo"]
+    assert "does not define it" not in findings(one(app, task="known"), "same")["task known"]

@@ -1,7 +1,7 @@
 """The files, the report and the handover, which all imports share."""
 
 import json
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -80,3 +80,54 @@ def test_names_are_valid_and_distinct():
     assert len(set(names)) == 6
     assert names[2:4] == ["c", "job"]
     assert max(map(len, names)) == 63
+
+
+def test_the_warning_of_a_late_handover_has_a_backfill_that_runs_the_missed_times(run, client):
+    start = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=2, minutes=30)
+    job = f"every: 1h\nstart: {start.isoformat()}\ncommand: a\nlabels: {{imported-from: systemd}}\n"
+    files = {"late.yaml": f"job: late\n{job}---\njob: suspended\npaused: true\n{job}"}
+    warning = run("job apply -f late.yaml", files).stderr.splitlines()[-1]
+    run(warning.partition("tocsin ")[2].partition("`")[0].replace("JOB", "late"))
+    assert client.get_backfill("late").total_count == 3
+    assert "suspended" not in warning
+
+
+def test_apply_warns_when_an_import_replaces_another_job(run):
+    run("job create night_run --every 1h --command mine")
+    run(IMPORT, FILES)
+    warning = "default/night_run was not imported from systemd"
+    for command in ("diff -f imported", "apply -f imported --dry-run", "apply -f imported"):
+        assert warning in run(f"job {command}", code=9 if "diff" in command else 0).stderr
+    run(f"{IMPORT} --queue other --force")
+    assert "warning" not in run("job apply -f imported").stderr
+
+
+def test_a_list_of_names_reports_refusals_on_stderr(run):
+    done = run(f"{IMPORT} -o name", FILES)
+    assert done.stdout == "default/night_run\n"
+    assert "refused: boot (units/boot.timer): " in done.stderr
+
+
+def test_a_dry_run_does_not_ask_to_apply_files_that_it_did_not_write(run):
+    assert "job apply" not in run(f"{IMPORT} --dry-run", FILES).stderr
+
+
+def test_the_handover_names_the_grant_that_the_jobs_need(run):
+    assert "grant" not in run(IMPORT, FILES).stderr
+    assert "access grant ops --queue default\n" in run(f"{IMPORT} --namespace ops --out a").stderr
+    assert "access grant default --queue old\n" in run(f"{IMPORT} --queue old --out b").stderr
+
+
+def test_a_paused_job_is_not_shown_as_running(run):
+    files = {name.replace("units", "etc/systemd/system"): text for name, text in FILES.items()}
+    done = run("import systemd etc/systemd/system --start +1h", files)
+    assert "paused; if resumed: " in done.stdout
+    assert "# before" not in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [("unit", "No such file or directory"), ("units/boot.service", "name the timer")],
+)
+def test_a_wrong_path_is_explained(run, path, message):
+    assert message in run(f"import systemd {path}", FILES, 2).stderr

@@ -64,7 +64,10 @@ def _translate(app: Any, entry: object, imported: Imported, now: datetime) -> No
     except Refusal as refusal:
         imported.refuse(f"schedule {_shown(entry.get('schedule'))}", str(refusal))
     arguments = {"task": entry["task"]}
-    imported.same(f"task {entry['task']}", "sent by `tocsin worker celery`")
+    sent = "sent by `tocsin worker celery`"
+    if entry["task"] not in app.tasks:
+        sent += "; this application does not define it, so check the name"
+    imported.same(f"task {entry['task']}", sent)
     for key, kind in (("args", list | tuple), ("kwargs", dict), ("options", dict)):
         if not entry.get(key):
             continue

@@ -64,9 +64,11 @@ def _timers(name: str) -> Iterator[tuple[str, SearchPath]]:
             raise FileError(name, "there is no .timer file in it")
     else:
         search, names = SearchPath(path.parent), [path.name]
-        if not _is_timer(path.name):
+        if path.suffix == ".service":
+            raise FileError(name, "name the timer that starts this service, or its directory")
+        if not _is_timer(path.name) and os.path.lexists(path):
             raise FileError(name, "expected a .timer file or a directory")
-        if search.find(path.name) is None:
+        if not _is_timer(path.name) or search.find(path.name) is None:
             raise FileError(name, "No such file or directory")
     for each in names:
         candidates = search.enabled if each.endswith("@.timer") else ()

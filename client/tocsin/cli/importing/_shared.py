@@ -96,6 +96,8 @@ class _Result:
     path: Path
     text: str = ""  # empty if refused
     scheduled: bool = False
+    paused: bool = False
+    queue: str = ""
     fires: Sequence[Fire] = ()
 
 
@@ -136,6 +138,7 @@ def finish(
         _write(accepted, options["out"], force=options["force"])
     if settings.output == "name":
         click.echo("".join(f"{result.name}\n" for result in accepted), nl=False)
+        _note_refusals(found)
     else:
         _output.show_object(
             settings,
@@ -154,7 +157,27 @@ def finish(
             _output.note(f"note: to check the schedules and see their next times: {INSTALL}")
         for note in notes:
             _output.note(f"note: {note}")
-        _print_handover(source, accepted, options["out"], start)
+        _note_grants(options["namespace"], accepted)
+        if written:
+            _print_handover(source, accepted, options["out"], start)
+
+
+def _note_refusals(found: Sequence[Imported]) -> None:
+    for each in found:
+        for finding in each.findings:
+            if finding.verdict == "refused":
+                _output.note(
+                    f"refused: {each.name} ({each.where}): {finding.setting}: {finding.detail}"
+                )
+
+
+def _note_grants(namespace: str, results: Sequence[_Result]) -> None:
+    queues = {result.queue for result in results}
+    if namespace == "default":
+        queues.discard("default")  # A new cluster has this grant.
+    if queues:
+        flags = "".join(f" --queue {queue}" for queue in sorted(queues))
+        _output.note(f"note: on a secured cluster, run: tocsin access grant {namespace}{flags}")
 
 
 @usage_errors()
@@ -187,6 +210,8 @@ def _render(result: _Result, source: str, queue: str, start: datetime | None) ->
             after = start and start - timedelta(seconds=1)
             result.fires = _bridge.preview_offline(job.schedules, after, TIMES_SHOWN).fires
     result.text, result.scheduled = text, bool(job.schedules)
+    result.paused = job.start_paused
+    result.queue = job.queue or "default"
 
 
 def _write(results: Sequence[_Result], folder: Path, *, force: bool) -> None:
@@ -199,7 +224,7 @@ def _write(results: Sequence[_Result], folder: Path, *, force: bool) -> None:
         if edited and not force:
             raise click.UsageError(
                 f"no files were written, because these have other content: {_some(edited)}; "
-                "pass --force to replace them, or another --out"
+                "pass --force to replace them, or --prefix if they are other jobs"
             )
         folder.mkdir(parents=True, exist_ok=True)
         for result in results:
@@ -222,7 +247,8 @@ def _print_report(settings: Settings, results: Sequence[_Result], folder: Path |
             for finding in imported.findings
         ]
         if result.fires:
-            lines.append(("  next", ", ".join(fire.local_time for fire in result.fires)))
+            times = ", ".join(fire.local_time for fire in result.fires)
+            lines.append(("  next", f"paused; if resumed: {times}" if result.paused else times))
         _output.fields(lines)
         click.echo()
     counts = Counter(result.imported.verdict for result in results)
@@ -254,7 +280,7 @@ def _print_handover(
         if result.imported.stop and result.scheduled:
             first = (
                 f"  # before {shown_instant(result.fires[0].time)}"
-                if start and result.fires
+                if start and result.fires and not result.paused
                 else ""
             )
             _output.note(f"     {result.imported.stop}{first}")

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
@@ -43,7 +45,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.job import _prune
-from tocsin.errors import ApiError, NotAllowed, TocsinError
+from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
 
@@ -137,6 +139,7 @@ def apply(
             "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
         )
     documents = read_jobs(settings, listing.files).good
+    began = datetime.now(UTC)
     pruned: list[JobResult] = []
     with settings.client() as client:
         results, edits = [], []
@@ -146,6 +149,7 @@ def apply(
                 edits.append(answer)
         valid = all(result.ok for result in results)
         obsolete = _prune.plan(client, documents, namespace, labels) if prune and valid else []
+        replaced = _replaced_by_imports(client, edits)
         tried_only = dry_run or not valid
         if not tried_only:
             if obsolete:
@@ -159,6 +163,8 @@ def apply(
             accepted = {result.name for result in results if result.ok}
             edits = [each for each in edits if each.job.name in accepted]
             _stranded.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
+            for warning in replaced:
+                _output.note(warning)
     deleted = {result.name for result in pruned if result.ok}
     refused = [
         (document, result)
@@ -186,9 +192,8 @@ def apply(
     for document, result in refused:
         _output.note(f"error: {document.where}: {document.explain(result.message)}")
     if dry_run or not tried_only:
-        note_past(
-            document for document, result in zip(documents, results, strict=True) if result.created
-        )
+        pairs = zip(documents, results, strict=True)
+        note_past((document for document, result in pairs if result.created), began)
     if refused and tried_only and not dry_run:
         _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
     if refused or len(deleted) < len(pruned):
@@ -225,6 +230,8 @@ def diff(
         ]
         edits = [each for each in answers if isinstance(each, Applied)]
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
+        for warning in _replaced_by_imports(client, edits):
+            _output.note(warning)
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
@@ -244,7 +251,7 @@ def diff(
         if not changes:
             _output.note("no changes")
     created = {change.name for change in changes if change.created}
-    note_past(document for document in read.good if document.name in created)
+    note_past((document for document in read.good if document.name in created), datetime.now(UTC))
     if changes:
         ctx.exit(CHANGES_FOUND)
 
@@ -357,9 +364,8 @@ def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
         return []
 
 
-def note_past(new: Iterable[Document]) -> None:
+def note_past(new: Iterable[Document], now: datetime) -> None:
     """Reports new jobs that run at once, as after an export, or that missed their handover."""
-    now = datetime.now(UTC)
     new = list(new)
     _warn_of_late_handover(new, now)
     names = [
@@ -378,15 +384,33 @@ def _warn_of_late_handover(new: Sequence[Document], now: datetime) -> None:
     for document in new:
         starts = [each.start_time for each in document.job.schedules if not isinstance(each, At)]
         start = min(filter(None, starts), default=now)
-        if IMPORT_LABEL in document.job.labels and all(starts) and start < now:
+        imported = IMPORT_LABEL in document.job.labels
+        if imported and not document.job.start_paused and all(starts) and start < now:
             late.setdefault(start, []).append(document.name)
     for start, names in late.items():
         shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
+        # Without --again, a backfill omits the times before the job was created.
+        backfill = f"--again --from {instant_text(start)} --to {instant_text(now)}"
         _output.note(
             f"warning: the handover time {shown_instant(start)} has passed for {shown}. If the old "
-            "scheduler is still running, stop it now. If not, `tocsin job backfill` runs the times "
-            "that were missed."
+            "scheduler is still running, stop it now. If nothing has run since then, "
+            f"`tocsin job backfill JOB {backfill}` runs the times that were missed."
         )
+
+
+def _replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str]:
+    """A warning for each imported job that has the name of a stored job from elsewhere."""
+    warnings = []
+    for answer in answers:
+        name, source = answer.job.name, answer.job.labels.get(IMPORT_LABEL)
+        if source and answer.changed and not answer.created:
+            with suppress(NotFound):  # deleted since it was validated
+                if client.get_job(name).labels.get(IMPORT_LABEL) != source:
+                    warnings.append(
+                        f"warning: the stored job {name} was not imported from {source}, and this "
+                        "file replaces it; to keep both, import with --prefix"
+                    )
+    return warnings
 
 
 def _shown_result(result: JobResult, dry_run: bool, deleted: Set[str]) -> str:
