@@ -92,6 +92,7 @@ class AccessCalls(ServiceCalls):
             await self._require_schema(6, "bindings")
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
+        request.prune_bindings = prune
         request.reinstate, request.request_id = reinstate, request_id or new_request_id()
         response = await self._pool.call(
             lambda s: s.access.ApplyAccess, request, within=self.timeout

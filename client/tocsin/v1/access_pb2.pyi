@@ -334,10 +334,11 @@ class ApplyAccessRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REINSTATE_FIELD_NUMBER: _builtins.int
     BINDINGS_FIELD_NUMBER: _builtins.int
+    PRUNE_BINDINGS_FIELD_NUMBER: _builtins.int
     merge: _builtins.bool
     """Add to existing roles and grants, and keep quotas that are not set here."""
     prune: _builtins.bool
-    """Remove the principals, policies and bindings, and revoke the tokens, that are not listed.
+    """Remove the principals and policies, and revoke the tokens, that are not listed.
     Principals named `NAMESPACE:name` and their tokens are kept.
     """
     validate_only: _builtins.bool
@@ -347,6 +348,10 @@ class ApplyAccessRequest(_message.Message):
     reinstate: _builtins.bool
     """Reinstate the listed tokens that a prune revoked in the last 24 hours. With `merge`, a principal
     that no longer exists also gets back the roles that it had then.
+    """
+    prune_bindings: _builtins.bool
+    """With `prune`, also remove the bindings that are not listed. `prune` alone keeps them, because a
+    client of an earlier release cannot list any.
     """
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
@@ -380,10 +385,11 @@ class ApplyAccessRequest(_message.Message):
         request_id: _builtins.str = ...,
         reinstate: _builtins.bool = ...,
         bindings: _abc.Iterable[Global___Binding] | None = ...,
+        prune_bindings: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "reinstate", b"reinstate", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "prune_bindings", b"prune_bindings", "reinstate", b"reinstate", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -642,6 +642,7 @@ class ApplyAccess(Command, frozen=True, tag=61):
     reinstate: Annotated[bool, Since(6)] = False  # listed tokens that a prune revoked become valid
     by_owner: Annotated[str, Since(6)] = ""  # the namespace, unless an admin sent it
     bindings: Annotated[tuple[Binding, ...], Since(6)] = ()  # one without roles is removed
+    prune_bindings: Annotated[bool, Since(6)] = False  # remove those that are not listed
 
 
 class RevokeToken(Command, frozen=True, tag=62):

@@ -14,7 +14,12 @@ from tocsin_node.service import status
 _INPUT = ("params", "args", "env")
 # The fields of schema 6 without which a run would do something else than was asked.
 _FIELDS: dict[type[Message], tuple[str, ...]] = {
-    job_pb2.Job: ("params", "needs", "needs_timeout", "parts", "each_host"),
+    job_pb2.Job: (
+        *("params", "needs", "needs_timeout", "parts", "each_host"),
+        *("keep_runs", "uncounted_drains", "pause_after_failures", "start_paused"),
+    ),
+    job_pb2.PauseJobRequest: ("hold", "resume_time"),
+    job_pb2.ResumeJobRequest: ("skip",),
     job_pb2.TriggerJobRequest: _INPUT,
     job_pb2.TriggerJobsRequest.Trigger: _INPUT,
     job_pb2.BackfillJobRequest: ("downstream",),

@@ -192,6 +192,12 @@ async def test_a_session_ends_at_once_and_its_jobs_stay(site, issuer, end):
     await (await teams.root.work("red")).lease()
 
 
+async def test_a_prune_by_a_client_that_knows_no_bindings_keeps_them(site, issuer):
+    ann = await sign_in(site.teams, issuer.token())
+    await site.teams.root.call("ApplyAccess", namespaces=[{"name": "red"}], prune=True)
+    assert (await ann.call("WhoAmI")).session.id == ann.token_id
+
+
 async def test_an_owner_from_a_binding_manages_tokens_but_no_bindings(site, issuer):
     teams = site.teams
     await bind(teams, Binding("leads", "corp", ["owner:{namespace}"], "{namespace}-leads"))

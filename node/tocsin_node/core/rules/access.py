@@ -71,7 +71,7 @@ def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
             return _token_exists(token)
         if token.id in access.sign_ins.sessions:
             return _token_exists(token)
-    patterns = set() if command.prune else set(access.sign_ins.patterns)
+    patterns = set() if command.prune_bindings else set(access.sign_ins.patterns)
     patterns -= {each.name for each in command.bindings}
     patterns |= {each.name for each in command.bindings if each.pattern and each.roles}
     if len(patterns) > PATTERNS_MAX:
@@ -210,7 +210,7 @@ def _token_changes(state: State, command: ApplyAccess) -> Iterator[Change]:
 def _binding_changes(access: Access, command: ApplyAccess) -> Iterator[Change]:
     stored = access.sign_ins.bindings
     removed = {each.name for each in command.bindings if not each.roles and each.name in stored}
-    if command.prune:
+    if command.prune_bindings:
         removed |= stored.keys() - {each.name for each in command.bindings}
     for new in command.bindings:
         old = stored.get(new.name)

@@ -63,8 +63,15 @@ class AccessService(SignInCalls):
             _require_auth(context)
         if any(map(_needs_schema_6, request.principals)):
             self._require_schema(6)
+        # Before schema 6 there are no bindings.
+        prunes = request.prune and request.prune_bindings and self._replica.state.schema >= 6
         command = commands.ApplyAccess(
-            key, *body, request.reinstate, by_owner=team, bindings=bindings
+            key,
+            *body,
+            request.reinstate,
+            by_owner=team,
+            bindings=bindings,
+            prune_bindings=prunes,
         )
         if not request.validate_only:
             return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
