@@ -13,7 +13,8 @@ from tests.release.single_node import USER_PROGRAM, single_node
 IMPORT_ALL = """
 import importlib, pkgutil, tocsin
 for module in pkgutil.walk_packages(tocsin.__path__, "tocsin."):
-    if module.name != "tocsin.__main__" and not module.name.startswith("tocsin.django"):
+    is_extra = f"{module.name}.".startswith(("tocsin.django.", "tocsin.workers.kubernetes."))
+    if module.name != "tocsin.__main__" and not is_extra:
         importlib.import_module(module.name)
 """
 

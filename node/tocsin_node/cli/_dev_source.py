@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -77,6 +78,7 @@ class Source:
         answers = list(validate_all(client, documents, lambda count: None))
         if faults := refusals(documents, answers):
             raise click.ClickException(BadDocuments(faults).format_message())
+        began = datetime.now(UTC)
         results = list(
             zip(documents, store_all(client, documents, lambda count: None), strict=True)
         )
@@ -89,7 +91,7 @@ class Source:
             warn(_orphans(client, documents))
         warn(review_edits(client, (each for each in answers if isinstance(each, Applied))).warnings)
         note_schedules(client, (document.job for document, result in results if result.changed))
-        note_past(document for document, result in results if result.created)
+        note_past((document for document, result in results if result.created), began)
         click.echo(_output.safe(f"loaded {self.path}"))
 
     def _delete_removed(self, client: Client, documents: Sequence[Document]) -> list[str]:
