@@ -88,7 +88,9 @@ async def net(tmp_path, monkeypatch):
                 for node_id, address in cluster.config.api_addresses().items()
             }
             monkeypatch.setattr(
-                module, "open_channel", lambda to, ca, routes=routes: real(routes.get(to, to), ca)
+                module,
+                "open_channel",
+                lambda to, *tls, routes=routes: real(routes.get(to, to), *tls),
             )
         await create(cluster.stubs[await cluster.leader()], handler="work")
         yield network

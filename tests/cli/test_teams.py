@@ -6,13 +6,14 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.cli import make_job, make_status
-from tocsin.access import NamespacePolicy
+from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError, NotAllowed, Overloaded
 from tocsin.types import WideChange
 
 
 @pytest.mark.parametrize("setting", ["max_jobs: 0", "max_payload_bytes: 0MiB"])
 def test_a_quota_of_zero_in_a_file_is_reported_as_no_quota(tocsin, client, setting):
+    client.get_access = AccessPolicy
     client.apply_access = lambda policy, **options: []
     text = f"namespaces:\n  a:\n    {setting}\n    max_priority: 0\n    max_fences: 3\n"
     result = tocsin("access", "apply", "-f", "-", stdin=text)

@@ -65,7 +65,9 @@ def test_what_may_pass_backs_off_and_goes_to_another_node(failure: Failure) -> N
     [
         reason
         for reason, answer in ANSWERS.items()
-        if answer.code == grpc.StatusCode.UNAVAILABLE.value[0] and reason != "WORKER_SILENT"
+        if answer.code == grpc.StatusCode.UNAVAILABLE.value[0]
+        # These concern a third party, and the caller is told at once.
+        and reason not in ("WORKER_SILENT", "ISSUER_UNAVAILABLE")
     ],
 )
 def test_what_a_node_calls_unavailable_is_repeated(reason: str) -> None:

@@ -41,7 +41,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def page(request, cluster, monkeypatch):
-    """A reader on a healthy cluster. Its workers and jobs are removed afterwards."""
+    """A reader on a healthy cluster. Its workers, jobs and pauses are removed afterwards."""
     for name in [name for name in os.environ if name.startswith("TOCSIN_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
@@ -56,6 +56,10 @@ def page(request, cluster, monkeypatch):
         cluster.kill(name)
     if jobs := job_names():
         run(f"tocsin job delete --cancel-running --yes {' '.join(jobs)}")
+    for kind in ("queue", "namespace"):
+        for found in query(f"tocsin {kind} list"):
+            if found["paused"]:
+                run(f"tocsin {kind} resume {found['name']}")
 
 
 def job_names():

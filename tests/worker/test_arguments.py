@@ -1,5 +1,7 @@
 """A JSON payload becomes a handler's arguments, however it was saved."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tocsin.errors import AttemptFailed
@@ -7,7 +9,8 @@ from tocsin.worker._attempt import call_arguments
 
 
 def city_of(payload):
-    return call_arguments("h", lambda context, city: city, None, payload, raw=False)()
+    context = SimpleNamespace(params={})
+    return call_arguments("h", lambda context, city: city, context, payload, raw=False)()
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])

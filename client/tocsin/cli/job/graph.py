@@ -10,6 +10,7 @@ from tocsin._specs.relative_times import RelativeTime, parse_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
+from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._values import Parsed
 from tocsin.cli.job.history import recent_time
@@ -23,7 +24,7 @@ _WORDS = {"leased": "running", "retry_wait": "retrying"}
 @click.argument("time", type=Parsed("time", parse_time), required=False)
 @click.option(
     "--limit",
-    type=click.IntRange(1, 500),
+    type=Whole(1, 500),
     default=100,
     show_default=True,
     help="Show at most this many of the nearest jobs.",
