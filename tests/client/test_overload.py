@@ -14,7 +14,7 @@ from tocsin import _convert
 from tocsin._transport import call_queue, link, retry, search
 from tocsin._transport.channel import _pool
 from tocsin.client import _waiting
-from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
+from tocsin.v1 import job_pb2, run_pb2
 
 SLOTS = call_queue.WINDOW_MAX
 RUN = "default/report/manual-1"
@@ -123,7 +123,7 @@ async def test_a_slow_answer_from_a_live_leader_causes_no_retry(kit, impatient):
     node, release = await blocked_node(kit)
     async with tocsin.AsyncClient([node.address], timeout=60) as client:
         call = asyncio.create_task(client.get_job("slow"))
-        await until(lambda: len(sent(node, cluster_pb2.GetStatusRequest)) > 30)  # 1.5 s at least
+        await until(lambda: len(node.status_calls) > 30)  # 1.5 s at least
         assert len(sent(node, job_pb2.GetJobRequest)) == 1
         node.leader_id = ""
         await until(lambda: len(sent(node, job_pb2.GetJobRequest)) == 2)
@@ -148,7 +148,7 @@ async def test_a_slow_trigger_stream_of_a_live_leader_is_kept(kit, impatient):
     node.answer, node.triggers, node.leader_id = answer, triggers, node.id
     async with tocsin.AsyncClient([node.address], timeout=60) as client:
         calls = asyncio.gather(client.trigger("a"), client.trigger("b"))
-        await until(lambda: len(sent(node, cluster_pb2.GetStatusRequest)) > 30)
+        await until(lambda: len(node.status_calls) > 30)
         release.set()
         assert [run.name for run in await calls] == ["by-call", "by-stream"]
 

@@ -130,6 +130,8 @@ class Node:
         self.address = ""
         self.leader_id = ""  # in its status
         self.calls: list[Any] = []
+        # Kept apart, because a client also asks for the status whenever a call is slow.
+        self.status_calls: list[Any] = []
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()
         self.answer: Callable[[Any, Any], Awaitable[Any]] | None = None
         self.watch: Callable[[Any, Any], AsyncIterator[Any]] | None = None
@@ -262,7 +264,7 @@ class _Cluster(cluster_pb2_grpc.ClusterServiceServicer):
         self.node = node
 
     async def GetStatus(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
-        self.node.calls.append(request)
+        self.node.status_calls.append(request)
         return cluster_pb2.GetStatusResponse(
             cluster_id="test", node_id=self.node.id, leader_id=self.node.leader_id
         )
