@@ -71,7 +71,7 @@ class Hello(TypedDict):
     start; 0: not known. `members`: the founders' ids, in order. `log` and `stored` (as in Ping)
     describe the sender's disk; `expects` is its record of the receiver's (see _rollback.py).
     `backup` identifies the file that the cluster was restored from. `new`: the sender waits for a
-    first message as proof that it was accepted (see _founding.py).
+    first message as proof that it was accepted (see _founding.py). `shard` is absent for shard 0.
     """
 
     protocol: Count
@@ -90,6 +90,7 @@ class Hello(TypedDict):
     expects: NotRequired[Progress]
     backup: NotRequired[ShortText]
     new: NotRequired[bool]
+    shard: NotRequired[Count]
 
 
 class Refused(TypedDict):

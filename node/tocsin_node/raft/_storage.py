@@ -44,6 +44,7 @@ class Storage:
     rejoin: bool
     disk: Disk
     new_syncer: Callable[[], Syncer]
+    shard_id: int = 0
     worker: ThreadPoolExecutor | None = None
     _opened: ExitStack = field(default_factory=ExitStack)
 
@@ -56,6 +57,7 @@ class Storage:
             members=founders,
             rejoin=self.rejoin,
             first_index=self.first_index,
+            shard_id=self.shard_id,
         )
         self._opened.callback(folder.release)
         return folder

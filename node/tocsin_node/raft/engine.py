@@ -162,6 +162,7 @@ class Engine:
             fencing tokens, and must go on rising when a new cluster meets old targets.
         schema: how much of the language of commands this node understands; its peers are told.
         rejoin: this node's disk was lost; it has no vote until it has caught up (_rejoin.py).
+        shard_id: tells this group's folders and links from those of the cluster's other groups.
         disk, new_syncer, new_links: how files are written, who waits for the disk, and what carries
             messages to the peers.
     """
@@ -185,6 +186,7 @@ class Engine:
         first_index: int = FIRST_INDEX,
         schema: int = 1,
         rejoin: bool = False,
+        shard_id: int = 0,
         disk: Disk = DISK,
         new_syncer: Callable[[], Syncer] = ProcessSyncer,
         new_links: Callable[..., Transport] = Transport,
@@ -195,8 +197,9 @@ class Engine:
         self._cluster_id = cluster_id
         self.members = Members.from_addresses(node_id, peers, listed)
         self._storage = Storage(
-            data_dir, cluster_id, node_id, options, snapshot, first_index, rejoin, disk, new_syncer
-        )
+            data_dir, cluster_id, node_id, options, snapshot, first_index, rejoin, disk, new_syncer,
+            shard_id,
+        )  # fmt: skip
         self._apply = apply
         self._stamp = stamp
         self._options = options
@@ -587,6 +590,7 @@ class Engine:
             tuple(sorted(self.members.founding.voters)),
             folder.backup,
             folder.is_new,
+            self._storage.shard_id,
         )
 
     def _on_admitted(self) -> None:

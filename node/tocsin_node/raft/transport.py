@@ -94,6 +94,7 @@ class Refusal(enum.Enum):
     CERTIFICATE_WRONG_NODE = "its certificate names another node"
     TLS_FAILED = "the TLS handshake failed"
     WRONG_CLUSTER = "it belongs to another cluster"
+    WRONG_SHARD = "it belongs to another shard"
     WRONG_NODE = "it is not the expected node"
     UNKNOWN_NODE = "its node id is not in this cluster's configuration"
     REMOVED = "it was removed from the cluster"
@@ -129,6 +130,7 @@ _REMEDIES = {
     "OTHER_START": "restore all nodes with one --at, or give them one raft.first_index",
     "OTHER_MEMBERS": _SAME_FILE,
     "WRONG_CLUSTER": _SAME_FILE,
+    "WRONG_SHARD": _SAME_FILE,
     "WRONG_NODE": _SAME_FILE,
     "PLAINTEXT": _SAME_FILE,
     "UNEXPECTED_TLS": _SAME_FILE,
@@ -160,6 +162,7 @@ class Identity:
     members: tuple[str, ...] = ()
     backup: str = ""
     new: bool = False
+    shard_id: int = 0
 
 
 class PeerMemory(Protocol):
@@ -521,7 +524,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             "members": self._identity.members,
             "backup": self._identity.backup,
             "new": self._identity.new,
-        }
+        } | ({"shard": self._identity.shard_id} if self._identity.shard_id else {})
 
     def _fault_of(self, link: _Link, hello: Message) -> tuple[Refusal, str] | None:
         own, node_id = self._identity.name, hello["node_id"]
@@ -530,6 +533,8 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             return Refusal.WRONG_PROTOCOL, f"version {hello['protocol']}, ours is {ours}"
         if hello["cluster_id"] != own.cluster_id:
             return Refusal.WRONG_CLUSTER, f"{hello['cluster_id']!r}, ours is {own.cluster_id!r}"
+        if (shard_id := hello.get("shard", 0)) != self._identity.shard_id:
+            return Refusal.WRONG_SHARD, f"shard {shard_id}, ours is {self._identity.shard_id}"
         if link.expected is not None and node_id != link.expected.id:
             return Refusal.WRONG_NODE, f"{node_id!r} answers for {link.expected.id!r}"
         if node_id == own.node_id:

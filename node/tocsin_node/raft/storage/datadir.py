@@ -119,6 +119,7 @@ class DataDir:
         backup: str = "",
         rejoin: bool = False,
         first_index: int = 0,
+        shard_id: int = 0,
     ) -> DataDir:
         """Takes the folder, creating it on the first start.
 
@@ -128,6 +129,7 @@ class DataDir:
             rejoin: the node's folder was lost, and this one is in its place. It must be empty, or
                 hold only what a start without `rejoin` made that never voted nor acknowledged.
             first_index: where the log of a folder that is made now starts.
+            shard_id: the shard that the folder belongs to.
 
         Raises:
             DataDirInUse: another node process holds it.
@@ -147,6 +149,7 @@ class DataDir:
                     f"data folder {path} is held by another node process;"
                     " stop that one or give this node a folder of its own"
                 ) from None
+            _check_shard(path, shard_id)
             if rejoin:
                 _empty_again(path, cluster_id=cluster_id, node_id=node_id)
             made: dict[str, Any] = {
@@ -155,7 +158,7 @@ class DataDir:
                 "first_index": 0 if rejoin else first_index,
                 "backup": backup,
                 "new": len(members) > 1 and not rejoin,
-            }
+            } | ({"shard": shard_id} if shard_id else {})
             incarnation, identity = _identify(
                 path, cluster_id=cluster_id, node_id=node_id, members=sorted(members), made=made
             )
@@ -256,7 +259,7 @@ def reading(path: Path) -> Iterator[dict[str, Any]]:
 
 def is_new(path: Path) -> bool:
     """Whether a stopped node's folder is empty, or not yet accepted by all other founders."""
-    if not os.access(path / IDENTITY_NAME, os.F_OK):
+    if not has_identity(path):
         return True
     return bool(_peek(path).get("new", False))
 
@@ -264,6 +267,11 @@ def is_new(path: Path) -> bool:
 def is_unused(path: Path) -> bool:
     """Whether a stopped node's folder is new, and has never voted or stored an entry."""
     return is_new(path) and is_untouched(path / JOURNAL_NAME)
+
+
+def has_identity(path: Path) -> bool:
+    """Whether a node has claimed this folder. An unmounted disk has no identity."""
+    return os.access(path / IDENTITY_NAME, os.F_OK)
 
 
 def forget_refusal(path: Path) -> None:
@@ -284,6 +292,14 @@ def _peek(path: Path) -> dict[str, Any]:
     except (OSError, ValueError):
         return {}
     return found if isinstance(found, dict) else {}
+
+
+def _check_shard(path: Path, shard_id: int) -> None:
+    if (found := _peek(path)) and (owner := found.get("shard", 0)) != shard_id:
+        raise WrongDataDir(
+            f"data folder {path} belongs to shard {owner}, not to shard {shard_id};"
+            " check that each disk is mounted in its own place"
+        )
 
 
 def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
