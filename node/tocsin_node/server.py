@@ -19,6 +19,7 @@ from tocsin._transport.addresses import is_loopback, split_address
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
+from tocsin_node.api.peers import GrpcPeers
 from tocsin_node.api.registration import register_services
 from tocsin_node.api.relay import Relay
 from tocsin_node.clock import Clock, ClusterClock
@@ -42,6 +43,8 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
+from tocsin_node.shards.node import ShardNode
+from tocsin_node.shards.procedures import Procedures
 
 # Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
 SWITCH_INTERVAL_S = 0.0005
@@ -104,6 +107,9 @@ class Server:
             zones=zones,
         )
         self._forwarder = Forwarder(group.leadership, dial)
+        procedures = Procedures()
+        self._peers = GrpcPeers(group, self._forwarder, procedures)
+        self.shards = ShardNode(group, self._peers, procedures)
         router = Router(
             group.leadership,
             group.engine.members.addresses("api"),
@@ -136,9 +142,11 @@ class Server:
         # Asked before anything is touched; the port itself is taken when there is a node behind it.
         await _refuse_port_in_use(self.node.id, self.node.listen_address("api"))
         certificates = self.certificates = self._load_certificates()
+        self._peers.certificates = certificates
         # Before there is a state, since what services derive from it is then built along with it.
         api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
         self.register(api)
+        self._peers.register(api)
         await self.group.engine.start(listen=self.node.listen_address("raft"))
         self.interceptor.on_call = self.group.engine.note_call
         try:
@@ -172,6 +180,7 @@ class Server:
         await self.group.leadership.stop()
         if self._api is not None:
             await self._api.stop(STOP_GRACE_S)
+        self._peers.links.close()
         await self._forwarder.close()
         await self.group.engine.stop(handover=True)
 
@@ -183,7 +192,7 @@ class Server:
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
-        register_services(self._services, server)
+        register_services(self._services, self.shards.service, server)
         self.health.register(server)
 
     def _load_certificates(self) -> NodeCertificates:

@@ -29,3 +29,8 @@ def is_loopback(address: str) -> bool:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
         return False
+
+
+def shift_port(address: str, offset: int) -> str:
+    host, port = split_address(address)
+    return join_address(host, port + offset)

@@ -15,10 +15,12 @@ LEADER_ID_KEY = "tocsin-leader-id"
 LEADER_ADDRESS_KEY = "tocsin-leader-address"
 TERM_KEY = "tocsin-term"
 RELAY_KEY = "tocsin-relay"  # asks a follower to relay a stream instead of redirecting it
+SHARD_KEY = "tocsin-shard"  # pins a call to one shard
 DETAILS_KEY = "grpc-status-details-bin"
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 
+_SHARD = re.compile(r"[0-9]{1,9}")
 _REQUEST_TIME = re.compile(r"[0-9]{1,15}")
 
 
@@ -39,6 +41,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.forwarded = True
         elif key == RELAY_KEY:
             context.relay = value == "1"
+        elif key == SHARD_KEY and _SHARD.fullmatch(value):
+            context.shard = int(value)
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
             context.request_time_ms = int(value)
     return context
@@ -46,7 +50,12 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
 
 def forwarded_metadata(context: CallContext, node_id: str) -> Metadata:
     """The metadata with which a node forwards a call to the leader."""
-    metadata: Metadata = ((FORWARDED_KEY, node_id),)
+    return ((FORWARDED_KEY, node_id), *caller_metadata(context, context.shard))
+
+
+def caller_metadata(context: CallContext, shard: int | None) -> Metadata:
+    """What a node passes on about the caller, with the shard that the call is pinned to."""
+    metadata: Metadata = () if shard is None else ((SHARD_KEY, str(shard)),)
     if context.authorization:
         metadata += ((AUTHORIZATION_KEY, context.authorization),)
     if context.request_time_ms:

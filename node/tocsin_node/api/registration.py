@@ -17,13 +17,15 @@ from tocsin.v1 import (
     overview_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
+    shard_pb2_grpc,
     usage_pb2_grpc,
     worker_pb2_grpc,
 )
 from tocsin_node.service.services import Services
+from tocsin_node.shards.service import ShardService
 
 
-def register_services(services: Services, server: grpc.aio.Server) -> None:
+def register_services(services: Services, shards: ShardService, server: grpc.aio.Server) -> None:
     """The server must use `RoutingInterceptor`, which gives each handler its `CallContext`."""
     registrations: tuple[tuple[Callable[[Any, grpc.aio.Server], None], object], ...] = (
         (job_pb2_grpc.add_JobServiceServicer_to_server, services.jobs),
@@ -37,6 +39,7 @@ def register_services(services: Services, server: grpc.aio.Server) -> None:
         (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
         (overview_pb2_grpc.add_OverviewServiceServicer_to_server, services.overview),
         (usage_pb2_grpc.add_UsageServiceServicer_to_server, services.usage),
+        (shard_pb2_grpc.add_ShardServiceServicer_to_server, shards),
     )
     for add, service in registrations:
         add(service, server)

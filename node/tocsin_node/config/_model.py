@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +33,7 @@ class Config:
     Attributes:
         path: the file it was read from, absolute.
         data_dir: absolute; each node keeps its own below, see node_data_dir.
+        shard_id, port_offset: set by `for_shard`; both are 0 for home.
     """
 
     path: Path
@@ -49,6 +50,13 @@ class Config:
     issuers: tuple[IssuerConfig, ...] = ()
     web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
+    shard_id: int = 0
+    port_offset: int = 0
+
+    def for_shard(self, shard_id: int, port_offset: int) -> Config:
+        """The configuration of a shard's processes: the same, with other ports and folders."""
+        nodes = tuple(node.shifted(port_offset - self.port_offset) for node in self.nodes)
+        return replace(self, nodes=nodes, shard_id=shard_id, port_offset=port_offset)
 
     @property
     def is_dev(self) -> bool:
@@ -87,8 +95,9 @@ class Config:
         return self.path.parent / self.raft.certs
 
     def node_data_dir(self, node_id: str) -> Path:
-        """The folder that belongs to one node alone: data_dir/<node id>."""
-        return self.data_dir / self.node(node_id).id
+        """The folder that belongs to one node alone: data_dir/<node id>, or <node id>.shard-N."""
+        suffix = f".shard-{self.shard_id}" if self.shard_id else ""
+        return self.data_dir / f"{self.node(node_id).id}{suffix}"
 
     def as_file(self) -> dict[str, Any]:
         """The effective configuration as it is written in a cluster file."""

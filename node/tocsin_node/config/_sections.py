@@ -14,7 +14,7 @@ from pydantic import (
 )
 
 from tocsin._input.tree import Tree
-from tocsin._transport.addresses import is_loopback, join_address, split_address
+from tocsin._transport.addresses import is_loopback, join_address, shift_port, split_address
 from tocsin._transport.credentials import parse_hash
 from tocsin_node.config._values import (
     DAY_MS,
@@ -123,6 +123,19 @@ class NodeConfig(Section):
             return ""
         is_local = is_loopback(self.web_address) and is_loopback(self.listen_address("web"))
         return f"{'http' if is_local else 'https'}://{self.web_address}"
+
+    def shifted(self, port_offset: int) -> NodeConfig:
+        """The same node in a shard. All shards share its web address."""
+        keys = [key for key in self.advertised if key != "web"]
+        changes: dict[str, object] = {
+            f"{key}_address": shift_port(self.advertised[key], port_offset) for key in keys
+        }
+        if isinstance(self.listen, dict):
+            changes["listen"] = {
+                key: shift_port(address, port_offset) if key in keys else address
+                for key, address in self.listen.items()
+            }
+        return self.model_copy(update=changes)
 
     def listen_address(self, listener: str) -> str:
         """The local address of a configured listener.

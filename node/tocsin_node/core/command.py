@@ -30,6 +30,7 @@ from tocsin_node.core.model import (
     ZoneRules,
 )
 from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.sharding import Shard, ShardState
 
 SCHEMA = 6  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
@@ -752,6 +753,37 @@ class RemoveHost(Command, frozen=True, tag=109):
     queue: str  # empty: from all
 
 
+class ShardCommand(Command, frozen=True):
+    """Base of the commands that one shard may propose to another. Each is safe to repeat."""
+
+    schema: ClassVar[int] = 6
+
+
+class AddShard(ShardCommand, frozen=True, tag=130):
+    """Records a new shard at home. Its id follows the highest one so far."""
+
+    id: int
+    port_offset: int
+
+
+class SetShardState(ShardCommand, frozen=True, tag=131):
+    id: int
+    state: ShardState
+
+
+class FoundShard(ShardCommand, frozen=True, tag=132):
+    """Tells a new shard which one it is, before it serves any request."""
+
+    id: int
+    port_offset: int
+
+
+class SetShards(ShardCommand, frozen=True, tag=133):
+    """Copies the list of shards from home."""
+
+    shards: tuple[Shard, ...]
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -814,6 +846,10 @@ AnyCommand = (
     | SignIn
     | EndSessions
     | RecordAction
+    | AddShard
+    | SetShardState
+    | FoundShard
+    | SetShards
 )
 
 

@@ -22,6 +22,7 @@ from typing import Any
 
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.command import (
+    AddShard,
     AdvanceFence,
     AdvanceParent,
     AdvanceWide,
@@ -51,6 +52,7 @@ from tocsin_node.core.command import (
     Expire,
     FailUnmet,
     Fire,
+    FoundShard,
     Grant,
     HostsAbsent,
     JoinHost,
@@ -77,6 +79,8 @@ from tocsin_node.core.command import (
     SetByteLimits,
     SetCalendar,
     SetGate,
+    SetShards,
+    SetShardState,
     SettleJob,
     SetZones,
     SignIn,
@@ -107,6 +111,7 @@ from tocsin_node.core.rules import (
     parents,
     reruns,
     runs,
+    shards,
     sign_ins,
     zones,
 )
@@ -273,6 +278,10 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SignIn: sign_ins.sign_in,
     EndSessions: sign_ins.end_sessions,
     RecordAction: lambda state, command: Applied(),
+    AddShard: shards.add_shard,
+    SetShardState: shards.set_shard_state,
+    FoundShard: shards.found_shard,
+    SetShards: shards.set_shards,
 }
 
 # What is checked of a request before anything changes, as far as another command of the same entry

@@ -44,6 +44,11 @@ class Reason(enum.StrEnum):
     CALENDAR_IN_USE = "CALENDAR_IN_USE"  # jobs name it
     WIDE_CHANGE_IN_PROGRESS = "WIDE_CHANGE_IN_PROGRESS"  # a wide change of the same thing goes on
     DEADLINE_PASSED = "DEADLINE_PASSED"  # the run never started, and must not any more
+    WRONG_SHARD = "WRONG_SHARD"  # this shard does not own the namespace
+    NAMESPACE_MOVING = "NAMESPACE_MOVING"
+    SHARDS_TIED = "SHARDS_TIED"  # the write would tie namespaces of two shards
+    SHARD_NOT_FOUND = "SHARD_NOT_FOUND"
+    SHARD_REFUSED = "SHARD_REFUSED"  # a change to the shards is not possible now
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):

@@ -54,6 +54,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.rerun import Rerun
+from tocsin_node.core.sharding import Ownership, Placement, Shard
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
@@ -683,6 +684,10 @@ def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> N
     state.access.put(record)
 
 
+def _load_sharding(state: State, record: Shard | Placement | Ownership) -> None:
+    state.sharding.put(record)
+
+
 def _load_byte_limits(state: State, limits: ByteLimits) -> None:
     state.byte_limits = limits
 
@@ -843,6 +848,15 @@ _TABLES = (
         lambda state: state.roster.hosts.values(),
         lambda state, host: state.roster.put(host),
     ),
+    _Table(
+        "shard",
+        tuple[int, int],
+        lambda state: state.sharding.identity(),
+        lambda state, row: state.sharding.load_identity(row),
+    ),
+    _Table("shards", Shard, lambda state: state.sharding.shards.values(), _load_sharding),
+    _Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
+    _Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
 )
 
 _LOADERS: dict[str, _Loader] = {

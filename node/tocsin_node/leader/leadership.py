@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from tocsin_node.core.command import BeginIncarnation, BeginTerm
+from tocsin_node.core.command import BeginIncarnation, BeginTerm, FoundShard, UseSchema
 from tocsin_node.core.model import Limits
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import first_incarnation
@@ -96,6 +96,10 @@ class Leadership:
     def term(self) -> int:
         return self._replica.engine.term
 
+    def add(self, loop: LeaderLoop) -> None:
+        """Adds a loop before `start`."""
+        self._loops += (loop,)
+
     def start(self) -> None:
         self._task = essential(self._follow(), "following leadership", self._on_fatal)
 
@@ -139,6 +143,7 @@ class Leadership:
         await self._find_time(term)
         while self._elected_term == term:
             try:
+                await self._found_shard()
                 if any(starts_paused(each.incarnation) for each in self._begin_incarnation()):
                     await pause_queues(self._replica)
                 # In one entry: nothing of an older incarnation survives into the new term.
@@ -165,6 +170,14 @@ class Leadership:
             return
         self._running_term = term
         log.info("node %s serves as leader of term %d", self.node_id, term)
+
+    async def _found_shard(self) -> None:
+        """Names a new shard before it serves. Home has checked that all members know the schema."""
+        config = self._replica.config
+        if config.shard_id != self._replica.state.sharding.shard_id:
+            await self._replica.execute_many([UseSchema(FoundShard.schema)], reserved=True)
+            found = FoundShard(config.shard_id, config.port_offset)
+            await self._replica.execute_many([found], reserved=True)
 
     async def _find_time(self, term: int) -> None:
         """Gives cluster time a base; without one the term begins all the same, but nothing fires.

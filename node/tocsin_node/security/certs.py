@@ -93,6 +93,9 @@ class Lifetime:
     def of(cls, certificate: x509.Certificate) -> Lifetime:
         return cls(certificate.not_valid_before_utc, certificate.not_valid_after_utc)
 
+    def has_ended(self) -> bool:
+        return _utc_now() > self.end
+
     def needs_renewal(self) -> bool:
         return _utc_now() >= self.start + (self.end - self.start) * RENEW_AFTER
 

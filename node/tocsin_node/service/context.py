@@ -27,6 +27,7 @@ class CallContext:
         cluster_id: the cluster the caller expects to reach, if it named one.
         forwarded: the call must not be forwarded again. Any caller can set this.
         relay: the caller cannot reach the leader, and asks this node to relay the stream.
+        shard: the call is pinned to this shard, which alone must answer it.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
         caller, action: who is calling which method; set by the guard.
@@ -44,6 +45,7 @@ class CallContext:
     caller: Caller = NOBODY
     action: str = ""
     namespace: str = ""
+    shard: int | None = None
 
     def actor(self) -> Actor:
         caller = self.caller

@@ -192,6 +192,29 @@ _ROWS = (
     Method("AccessService/ListIssuers", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
     Method("AccessService/ListSessions", Effect.READ, Route.LEADER, p.ADMIN),
     Method("AccessService/EndSessions", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method("ShardService/AddShard", Effect.WRITE, Route.LEADER, p.recorded_admin()),
+    Method(
+        "ShardService/RemoveShard",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: f"shard {request.id}"),
+    ),
+    Method("ShardService/ListShards", Effect.READ, Route.LOCAL, p.MONITOR),
+    Method(
+        "ShardService/MoveNamespaces",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: f"to {request.target}: {' '.join(request.namespaces)}"),
+    ),
+    Method("ShardService/ListMoves", Effect.READ, Route.LEADER, p.MONITOR),
+    Method(
+        "ShardService/AbortMove",
+        Effect.WRITE,
+        Route.LEADER,
+        p.recorded_admin(lambda request: f"move {request.id}"),
+    ),
+    Method("ShardService/PlanBalance", Effect.READ, Route.LEADER, p.MONITOR),
+    Method("ShardService/GetDirectory", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
 )
 
 METHODS: Mapping[str, Method] = {method.path: method for method in _ROWS}

@@ -170,6 +170,13 @@ ANSWERS: Mapping[str, Answer] = {
     "CALENDAR_IN_USE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "WIDE_CHANGE_IN_PROGRESS": Answer(code_pb2.ABORTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DEADLINE_PASSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    # Shards.
+    "WRONG_SHARD": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "NAMESPACE_MOVING": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "SHARD_UNAVAILABLE": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "SHARDS_TIED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "SHARD_REFUSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "SHARD_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Shard")),
     # What the nodes say.
     "MEMBER_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Member")),
     "INVALID_MEMBER": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
@@ -233,6 +240,17 @@ def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None
     if isinstance(error, EngineStopped):
         return RequestError("SHUTTING_DOWN", "this node is stopping; try another node")
     return None
+
+
+def from_status(status: status_pb2.Status) -> RequestError:
+    """The error that another node converted with `to_status`."""
+    info, bad = error_details_pb2.ErrorInfo(), error_details_pb2.BadRequest()
+    for detail in status.details:
+        if not detail.Unpack(info):
+            detail.Unpack(bad)
+    violations = tuple(Violation(each.field, each.description) for each in bad.field_violations)
+    reason = info.reason if info.reason in ANSWERS else "INTERNAL"
+    return RequestError(reason, status.message, violations, info.metadata)
 
 
 def of_rejected(rejected: Rejected) -> RequestError:

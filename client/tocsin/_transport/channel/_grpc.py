@@ -19,6 +19,7 @@ from tocsin.v1 import (
     overview_pb2_grpc,
     queue_pb2_grpc,
     run_pb2_grpc,
+    shard_pb2_grpc,
     usage_pb2_grpc,
     worker_pb2_grpc,
 )
@@ -54,6 +55,7 @@ class Stubs:
         Forks.channels.add(channel)
         self.jobs: job_pb2_grpc.JobServiceAsyncStub = job_pb2_grpc.JobServiceStub(channel)
         self.runs: run_pb2_grpc.RunServiceAsyncStub = run_pb2_grpc.RunServiceStub(channel)
+        self.shards: shard_pb2_grpc.ShardServiceAsyncStub = shard_pb2_grpc.ShardServiceStub(channel)
         self.workers: worker_pb2_grpc.WorkerServiceAsyncStub = worker_pb2_grpc.WorkerServiceStub(
             channel
         )

@@ -54,6 +54,7 @@ from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
+from tocsin_node.core.store.sharding import Sharding
 from tocsin_node.core.store.timers import Timers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
@@ -168,6 +169,7 @@ class State:
         "runs",
         "runs_by_job",
         "schema",
+        "sharding",
         "strays",
         "streaks",
         "subscriptions",
@@ -207,6 +209,7 @@ class State:
         self.fences = Fences()
         self.access = Access()
         self.roster = Roster()
+        self.sharding = Sharding()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py

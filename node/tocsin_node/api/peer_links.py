@@ -1,0 +1,94 @@
+"""Chooses the process through which another shard is reached, and notices when it goes silent.
+
+This host's own process of that shard is preferred. It knows its leader, and ends a call that it has
+forwarded as soon as the term ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
+
+import grpc
+
+from tocsin_node.api.forwarder import Forwarder
+from tocsin_node.runtime.tasks import spawn
+from tocsin_node.service.routing import ConnectionLost
+
+PING_PATH = "/tocsin.internal.Shards/Ping"
+PING_AFTER_S = 1.0  # without an answer to a call
+PING_TIMEOUT_S = 1.5
+PREFER_OWN_S = 0.05  # head start of this host's process
+RECHECK_S = 10.0  # after which another host's process is given up for this host's, if it answers
+
+_T = TypeVar("_T")
+
+
+class PeerLinks:
+    def __init__(
+        self, node_id: str, forwarder: Forwarder, addresses: Callable[[int], Mapping[str, str]]
+    ) -> None:
+        self._node_id = node_id
+        self._forwarder = forwarder
+        self._addresses = addresses
+        self._chosen: dict[int, tuple[str, float]] = {}  # by shard: the member, and since when
+        self._pings: dict[str, asyncio.Task[bool]] = {}  # by address, shared by all callers
+
+    async def choose(self, shard: int, avoid: set[str]) -> tuple[str, str] | None:
+        """The id and address of a member whose process answers."""
+        loop = asyncio.get_running_loop()
+        addresses = {id_: at for id_, at in self._addresses(shard).items() if id_ not in avoid}
+        member, since_s = self._chosen.get(shard, ("", 0.0))
+        is_recent = member == self._node_id or loop.time() - since_s < RECHECK_S
+        if member in addresses and is_recent and self._is_connected(addresses[member]):
+            return member, addresses[member]
+        pings = {self._ping(address): id_ for id_, address in addresses.items()}
+        own = [ping for ping, id_ in pings.items() if id_ == self._node_id]
+        if own:
+            await asyncio.wait(own, timeout=PREFER_OWN_S)
+        while pings:
+            done, _ = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
+            for ping in sorted(done, key=lambda each: each not in own):
+                member = pings.pop(ping)
+                if not ping.cancelled() and ping.result():
+                    self._chosen[shard] = member, loop.time()
+                    return member, addresses[member]
+        return None
+
+    def forget(self, shard: int) -> None:
+        self._chosen.pop(shard, None)
+
+    async def watch(self, address: str, call: Awaitable[_T]) -> _T:
+        """Waits for a call. Raises ConnectionLost if the process stops answering pings."""
+        answer = asyncio.ensure_future(call)
+        try:
+            while not (await asyncio.wait([answer], timeout=PING_AFTER_S))[0]:
+                ping = self._ping(address)
+                waiting: list[asyncio.Future[Any]] = [answer, ping]
+                await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+                if not answer.done() and (ping.cancelled() or not ping.result()):
+                    raise ConnectionLost
+            return answer.result()
+        finally:
+            answer.cancel()
+
+    def close(self) -> None:
+        for ping in self._pings.values():
+            ping.cancel()
+
+    def _is_connected(self, address: str) -> bool:
+        return self._forwarder.channel(address).get_state() is grpc.ChannelConnectivity.READY
+
+    def _ping(self, address: str) -> asyncio.Task[bool]:
+        if address not in self._pings or self._pings[address].done():
+            self._pings[address] = spawn(self._answers(address), f"pinging {address}")
+        return self._pings[address]
+
+    async def _answers(self, address: str) -> bool:
+        ping: Any = self._forwarder.channel(address).unary_unary(PING_PATH)
+        try:
+            await ping(b"", timeout=PING_TIMEOUT_S)
+        except grpc.aio.AioRpcError:
+            return False
+        return True

@@ -1,0 +1,61 @@
+"""Adds shards and changes their state. Home decides, and the other shards copy its list."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import AddShard, FoundShard, SetShards, SetShardState
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
+from tocsin_node.core.store.state import State
+
+_ORDER = tuple(ShardState)  # a shard's state only moves forward
+
+
+def add_shard(state: State, command: AddShard) -> Result:
+    sharding, shard = state.sharding, Shard(command.id, command.port_offset)
+    known = sharding.shards.get(shard.id)
+    if known is not None and known.port_offset == shard.port_offset:
+        return Applied(known, repeated=True)
+    if sharding.shard_id != HOME or shard.id != max(sharding.shards, default=HOME) + 1:
+        return Rejected(Reason.STALE_PLAN, "the list of shards has changed; retry")
+    live = sharding.live()
+    if len(live) >= SHARDS_MAX:
+        return Rejected(Reason.SHARD_REFUSED, f"a cluster can have at most {SHARDS_MAX} shards")
+    for other in live:
+        if other.port_offset == shard.port_offset:
+            message = f"shard {other.id} already has the port offset {shard.port_offset}"
+            return Rejected(Reason.SHARD_REFUSED, message)
+    sharding.put(shard)
+    return Applied(shard)
+
+
+def set_shard_state(state: State, command: SetShardState) -> Result:
+    shard = state.sharding.shards.get(command.id)
+    if shard is None:
+        return Rejected(Reason.SHARD_NOT_FOUND, f"there is no shard {command.id}")
+    if _ORDER.index(command.state) < _ORDER.index(shard.state):
+        return Rejected(Reason.SHARD_REFUSED, f"shard {shard.id} is already {shard.state}")
+    changed = replace(shard, state=command.state)
+    state.sharding.put(changed)
+    return Applied(changed, repeated=changed == shard)
+
+
+def found_shard(state: State, command: FoundShard) -> Result:
+    sharding = state.sharding
+    if sharding.shard_id == command.id:
+        return Applied(repeated=True)
+    if sharding.is_sharded:
+        return Rejected(Reason.SHARD_REFUSED, f"this log belongs to shard {sharding.shard_id}")
+    sharding.shard_id = command.id
+    sharding.put(Shard(command.id, command.port_offset))
+    return Applied()
+
+
+def set_shards(state: State, command: SetShards) -> Result:
+    """Merges a copy of the list, so that a late one undoes nothing."""
+    for shard in command.shards:
+        known = state.sharding.shards.get(shard.id)
+        if known is None or _ORDER.index(known.state) < _ORDER.index(shard.state):
+            state.sharding.put(shard)
+    return Applied()

@@ -1,0 +1,50 @@
+"""The records that say which shards exist, and which of them owns a namespace."""
+
+from __future__ import annotations
+
+import enum
+
+from tocsin_node.core.model import Record
+
+HOME = 0
+SHARDS_MAX = 32  # including home, and excluding removed ones
+
+
+class ShardState(enum.StrEnum):
+    FOUNDING = "founding"  # its processes may start on empty directories; it takes no namespaces
+    ACTIVE = "active"
+    REMOVED = "removed"  # kept so that its id is never used again
+
+
+class Shard(Record, frozen=True):
+    """A Raft group. Its ports are those of home plus the offset, on every member."""
+
+    id: int
+    port_offset: int
+    state: ShardState = ShardState.FOUNDING
+
+
+class Placement(Record, frozen=True):
+    """A row of the directory. The epoch is the index of the entry at home that decided it."""
+
+    namespace: str
+    shard: int
+    epoch: int
+
+
+class Phase(enum.StrEnum):
+    ACTIVE = "active"
+    QUIET = "quiet"  # owned, but nothing is fired or granted
+    SEALED = "sealed"  # frozen while it is copied
+    RELEASED = "released"  # given to the peer for good
+    RECEIVING = "receiving"  # being copied from the peer, and not visible yet
+    ABORTED = "aborted"  # a move to this shard was given up
+
+
+class Ownership(Record, frozen=True):
+    """The highest epoch that one shard has seen for a namespace. It is never removed."""
+
+    namespace: str
+    epoch: int
+    phase: Phase
+    peer: int = HOME  # the other shard of that epoch's move

@@ -1,0 +1,69 @@
+"""Stores the list of shards, the directory, and what this shard owns."""
+
+from __future__ import annotations
+
+from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, Shard, ShardState
+
+_HOME = Shard(HOME, 0, ShardState.ACTIVE)
+
+
+class Sharding:
+    """The replicated state of sharding. All of it is empty in a cluster without shards."""
+
+    def __init__(self) -> None:
+        self.shard_id = HOME  # a new shard learns its id from `FoundShard`
+        self.index_offset = 0  # added to each log index before its entry is applied
+        self.shards: dict[int, Shard] = {}  # by id, without home
+        self.directory: dict[str, Placement] = {}  # decided at home; only a hint elsewhere
+        self.ownership: dict[str, Ownership] = {}
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether a shard was ever added."""
+        return bool(self.shards)
+
+    def shard(self, shard_id: int) -> Shard | None:
+        """None if it is unknown or removed."""
+        shard = _HOME if shard_id == HOME else self.shards.get(shard_id)
+        return None if shard is None or shard.state is ShardState.REMOVED else shard
+
+    def live(self) -> list[Shard]:
+        """Home and all shards that are not removed, by id."""
+        return list(filter(None, map(self.shard, [HOME, *sorted(self.shards)])))
+
+    def active(self) -> list[Shard]:
+        """The shards that can own namespaces, by id."""
+        return [shard for shard in self.live() if shard.state is ShardState.ACTIVE]
+
+    def owns(self, namespace: str) -> bool:
+        """Home also owns every namespace that has not been placed elsewhere."""
+        record = self.ownership.get(namespace)
+        if record is not None:
+            return record.phase in (Phase.ACTIVE, Phase.QUIET)
+        placement = self.directory.get(namespace)
+        return self.shard_id == HOME and (placement is None or placement.shard == HOME)
+
+    def hint(self, namespace: str) -> int | None:
+        """The shard to ask about a namespace. None if this shard knows of no placement."""
+        record, placement = self.ownership.get(namespace), self.directory.get(namespace)
+        if record is not None and record.phase in (Phase.ACTIVE, Phase.QUIET, Phase.SEALED):
+            return self.shard_id
+        if record is not None and (placement is None or placement.epoch < record.epoch):
+            return record.peer
+        return None if placement is None else placement.shard
+
+    def identity(self) -> list[tuple[int, int]]:
+        """The snapshot row of the id and the offset, if either is set."""
+        row = self.shard_id, self.index_offset
+        return [row] if any(row) else []
+
+    def load_identity(self, row: tuple[int, int]) -> None:
+        self.shard_id, self.index_offset = row
+
+    def put(self, record: Shard | Placement | Ownership) -> None:
+        if isinstance(record, Shard):
+            self.shards[record.id] = record
+        elif isinstance(record, Placement):
+            self.directory[record.namespace] = record
+        else:
+            self.ownership[record.namespace] = record

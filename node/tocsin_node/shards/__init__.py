@@ -1,0 +1,1 @@
+"""Makes several Raft groups act as one cluster. See docs/internals/shards.md."""

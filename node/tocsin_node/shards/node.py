@@ -1,0 +1,30 @@
+"""Builds the parts with which one shard's process works with the others."""
+
+from __future__ import annotations
+
+from tocsin_node.admission import RequestError
+from tocsin_node.core.command import ShardCommand, decode
+from tocsin_node.core.result import Rejected
+from tocsin_node.group import RaftGroup
+from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
+from tocsin_node.shards.service import ShardService
+
+
+class ShardNode:
+    """Created with the server, before the engine starts."""
+
+    def __init__(self, group: RaftGroup, peers: Peers, procedures: Procedures) -> None:
+        self.group = group
+        self.replica = group.replica
+        self.shard_id = group.replica.config.shard_id
+        self.peers = peers
+        self.procedures = procedures
+        self.service = ShardService()
+        procedures.add(EXECUTE, self._execute)
+
+    async def _execute(self, encoded: bytes) -> Executed:
+        command = decode(encoded)
+        if not isinstance(command, ShardCommand):
+            raise RequestError("FIELD_INVALID", "another shard may not propose this command")
+        (result,) = await self.replica.execute_many([command], reserved=True)
+        return Executed(rejected=result) if isinstance(result, Rejected) else Executed(result)
