@@ -121,6 +121,7 @@ class Server:
         self.guard = Guard(
             group.replica, group.leadership, router, admins.hashes if config.auth else None
         )
+        self.guard.source = self.shards.copies.receiver
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
         self.relay = Relay(group.leadership, router, self._forwarder)
         self._queue = CallQueue(group.replica)
@@ -189,6 +190,7 @@ class Server:
         self._services = Services(self.group, self._queue)
         self._services.cluster.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
+        self._services.access.spread = self.shards.copies.spread
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)

@@ -15,6 +15,7 @@ import msgspec
 
 from tocsin_node.core.access import Actor, Binding, NamespacePolicy, Principal, SignInSession, Token
 from tocsin_node.core.compat import Since, required_schema, trimmed
+from tocsin_node.core.copies import Row
 from tocsin_node.core.model import (
     RELEASED_EVENTS,
     SECOND_MS,
@@ -784,6 +785,22 @@ class SetShards(ShardCommand, frozen=True, tag=133):
     shards: tuple[Shard, ...]
 
 
+class CopyRows(ShardCommand, frozen=True, tag=185):
+    """Changes a shard's copy of home's shared state. The numbers are those of `Copied`."""
+
+    revision: int  # that the copy must have
+    version: int  # of the source
+    newest: int
+    rows: tuple[Row, ...]
+    last: bool  # the copy now equals the source
+
+
+class CopyChecked(ShardCommand, frozen=True, tag=186):
+    """Records that a term's leader has taken the newest copy that it could reach."""
+
+    term: int
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -850,6 +867,8 @@ AnyCommand = (
     | SetShardState
     | FoundShard
     | SetShards
+    | CopyRows
+    | CopyChecked
 )
 
 

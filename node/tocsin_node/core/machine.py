@@ -39,6 +39,8 @@ from tocsin_node.core.command import (
     CloseSession,
     Command,
     Complete,
+    CopyChecked,
+    CopyRows,
     CreateJob,
     CreateJobs,
     DeleteCalendar,
@@ -99,6 +101,7 @@ from tocsin_node.core.rules import (
     bulk,
     calendars,
     checks,
+    copies,
     eviction,
     hosts,
     jobs,
@@ -282,6 +285,8 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     SetShardState: shards.set_shard_state,
     FoundShard: shards.found_shard,
     SetShards: shards.set_shards,
+    CopyRows: copies.copy_rows,
+    CopyChecked: copies.copy_checked,
 }
 
 # What is checked of a request before anything changes, as far as another command of the same entry

@@ -24,6 +24,7 @@ from tocsin_node.core.access import (
 )
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import trimmed
+from tocsin_node.core.copies import Copied
 from tocsin_node.core.model import (
     FINAL_STATES,
     Alarm,
@@ -688,6 +689,10 @@ def _load_sharding(state: State, record: Shard | Placement | Ownership) -> None:
     state.sharding.put(record)
 
 
+def _load_copied(state: State, copied: Copied) -> None:
+    state.sharding.copied = copied
+
+
 def _load_byte_limits(state: State, limits: ByteLimits) -> None:
     state.byte_limits = limits
 
@@ -857,6 +862,12 @@ _TABLES = (
     _Table("shards", Shard, lambda state: state.sharding.shards.values(), _load_sharding),
     _Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
     _Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
+    _Table(
+        "copied",
+        Copied,
+        lambda state: [] if state.sharding.copied == Copied() else [state.sharding.copied],
+        _load_copied,
+    ),
 )
 
 _LOADERS: dict[str, _Loader] = {

@@ -174,6 +174,7 @@ ANSWERS: Mapping[str, Answer] = {
     "WRONG_SHARD": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "NAMESPACE_MOVING": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "SHARD_UNAVAILABLE": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "SHARDS_BEHIND": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SHARDS_TIED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SHARD_REFUSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SHARD_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Shard")),

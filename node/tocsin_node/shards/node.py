@@ -6,6 +6,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
+from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
 from tocsin_node.shards.service import ShardService
 
@@ -21,6 +22,7 @@ class ShardNode:
         self.procedures = procedures
         self.service = ShardService()
         procedures.add(EXECUTE, self._execute)
+        self.copies = Copies(group, peers, procedures)
 
     async def _execute(self, encoded: bytes) -> Executed:
         command = decode(encoded)

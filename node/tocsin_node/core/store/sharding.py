@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tocsin_node.core.copies import Copied
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, Shard, ShardState
 
 _HOME = Shard(HOME, 0, ShardState.ACTIVE)
@@ -16,6 +17,8 @@ class Sharding:
         self.shards: dict[int, Shard] = {}  # by id, without home
         self.directory: dict[str, Placement] = {}  # decided at home; only a hint elsewhere
         self.ownership: dict[str, Ownership] = {}
+        self.copied = Copied()
+        self.put_count = 0  # not replicated; it shows listeners that a record has changed
 
     @property
     def is_sharded(self) -> bool:
@@ -61,6 +64,7 @@ class Sharding:
         self.shard_id, self.index_offset = row
 
     def put(self, record: Shard | Placement | Ownership) -> None:
+        self.put_count += 1
         if isinstance(record, Shard):
             self.shards[record.id] = record
         elif isinstance(record, Placement):

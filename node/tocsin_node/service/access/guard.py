@@ -1,7 +1,8 @@
 """Authenticates and authorizes every call, and closes streams whose access has changed.
 
 A token that is valid in this node's own state passes without waiting. Anything else is decided by
-a confirmed leader, because a follower may not have applied a new token or role yet.
+a confirmed leader, because a follower may not have applied a new token or role yet. In a shard
+other than home, that leader first takes what home has committed.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from http import HTTPStatus
+from typing import Protocol
 
 from google.protobuf.message import Message
 
@@ -46,6 +48,16 @@ _ASK_LEADER = replace(METHODS[PATH_PREFIX + "AccessService/WhoAmI"], route=Route
 log = logging.getLogger(__name__)
 
 
+class RuleSource(Protocol):
+    """How the leader of a shard other than home brings its copy of the access rules up to date."""
+
+    async def checked(self, timeout_s: float) -> None:
+        """Waits until it has looked for newer rules in this term. Raises RequestError."""
+
+    async def refresh(self, timeout_s: float) -> bool:
+        """Takes what home has committed; False if home does not answer."""
+
+
 class Guard:
     """Access control for one node.
 
@@ -60,6 +72,7 @@ class Guard:
         router: Router,
         admins: Iterable[bytes] | None,
     ) -> None:
+        self.source: RuleSource | None = None  # None at home
         self._replica = replica
         self._leadership = leadership
         self._router = router
@@ -112,7 +125,7 @@ class Guard:
         if method.name == _WORKER_SESSION and not (caller and caller.is_root_token):
             self._defer_worker(sha256)
         if caller is not None and method.name != _STATUS and not self._trusts(caller):
-            caller = await self._ask_leader(context)
+            caller = await self._ask_leader(method, context)
         elif caller is None or not method.permission.admits(caller):
             caller = await self._second_opinion(method, caller, context)
         context.caller, context.action = caller, method.name.partition("/")[2]
@@ -235,6 +248,7 @@ class Guard:
             leadership.leader_id is not None
             and state.term >= leadership.term
             and not self._awaits_incarnation()
+            and (self.source is None or state.sharding.copied.checked_term >= leadership.term)
         )
         if in_touch:
             self._touch_ms = self._replica.clock.elapsed_ms()
@@ -250,14 +264,16 @@ class Guard:
                 return local
             raise RequestError("OVERLOADED", "too many invalid tokens from this address")
         failures[address] += 1
-        caller = await self._ask_leader(context)
+        caller = await self._ask_leader(method, context)
         if method.permission.admits(caller):
             failures[address] -= 1
         return caller
 
-    async def _ask_leader(self, context: CallContext) -> Caller:
+    async def _ask_leader(self, method: Method, context: CallContext) -> Caller:
         async def confirm(request: Message, context: CallContext) -> Message:
             await self._replica.engine.read_barrier(timeout=context.timeout_s())
+            if self.source is not None:
+                await self._ask_home(self.source, method, context)
             return request
 
         answer = await self._router.route(_ASK_LEADER, confirm, access_pb2.WhoAmIRequest(), context)
@@ -269,6 +285,24 @@ class Guard:
         if (caller := self._local_caller(sha256)) is None:
             raise invalid_token(self._replica.state, sha256, self._replica.clock.now_ms())
         return caller
+
+    async def _ask_home(self, source: RuleSource, method: Method, context: CallContext) -> None:
+        """Updates the copy before it rejects a call. Without home, it decides on known tokens."""
+        await source.checked(context.timeout_s())
+        sha256 = bearer_hash(context.authorization)
+        caller = self._local_caller(sha256)
+        if caller is not None and method.permission.admits(caller):
+            return
+        if await source.refresh(context.timeout_s() / 2) or caller is not None:
+            return
+        access, token_id = self._replica.state.access, sha256[:TOKEN_ID_LENGTH]
+        if token_id not in access.tokens and token_id not in access.sign_ins.sessions:
+            raise RequestError(
+                "LEADER_NOT_READY",  # which clients and workers of every release retry
+                f"shard {self._replica.config.shard_id} does not know the token, and cannot reach "
+                "the home shard to check it; retry",
+                detail={"cause": "SHARD_UNAVAILABLE", "shard": "0"},
+            )
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)

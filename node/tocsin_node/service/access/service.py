@@ -74,7 +74,8 @@ class AccessService(SignInCalls):
             prune_bindings=prunes,
         )
         if not request.validate_only:
-            return access_pb2.ApplyAccessResponse(changes=await self._execute(command, context))
+            applied = await self._write(command, context, revokes=self._may_revoke(command))
+            return access_pb2.ApplyAccessResponse(changes=applied)
         await self._fresh(False, context)
         if (rejected := rules.cannot_apply(self._replica.state, command)) is not None:
             raise status.of_rejected(rejected)
@@ -155,7 +156,7 @@ class AccessService(SignInCalls):
         if not context.caller.has(Role.ADMIN):
             await self._fresh(False, context)
             team = owners.revoking_team(context.caller, self._replica.state.access, token_id)
-        token = await self._execute(commands.RevokeToken(key, token_id, team), context)
+        token = await self._write(commands.RevokeToken(key, token_id, team), context, revokes=True)
         return access_pb2.RevokeTokenResponse(token=self._shown(token))
 
     async def OpenSession(  # noqa: N802
@@ -169,7 +170,7 @@ class AccessService(SignInCalls):
             raise RequestError("PERMISSION_DENIED", "a session cannot open another session")
         child = Token(sha256, context.caller.name, parent=context.caller.token_id)
         key = commands.RequestKey("", b"", actor=context.actor())
-        token = await self._execute(commands.OpenSession(key, child), context)
+        token = await self._write(commands.OpenSession(key, child), context, revokes=False)
         return access_pb2.OpenSessionResponse(token=self._shown(token))
 
     async def CloseSession(  # noqa: N802
@@ -179,7 +180,9 @@ class AccessService(SignInCalls):
         if not self._is_session(context):
             raise RequestError("TOKEN_NOT_FOUND", "the caller's token is not a session")
         key = commands.RequestKey("", b"", actor=context.actor())
-        await self._execute(commands.CloseSession(key, context.caller.token_id), context)
+        await self._write(
+            commands.CloseSession(key, context.caller.token_id), context, revokes=True
+        )
         return access_pb2.CloseSessionResponse()
 
     async def ListAccessEvents(  # noqa: N802
@@ -211,6 +214,16 @@ class AccessService(SignInCalls):
                 break
             response.events.append(proto)
         return response
+
+    def _may_revoke(self, command: commands.ApplyAccess) -> bool:
+        """Judged by the request rather than its effect, so that a repeat confirms a revocation."""
+        if command.prune or command.bindings or not command.merge:
+            return True
+        stored = self._replica.state.access.tokens
+        return any(
+            each.expire_time_ms and each.expire_time_ms != stored.get(each.id, each).expire_time_ms
+            for each in command.tokens
+        )
 
     def _own_token(self, context: CallContext) -> Token | None:
         caller = context.caller

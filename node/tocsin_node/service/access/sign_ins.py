@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import asdict
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -38,6 +39,8 @@ class SignInCalls(ServiceBase):
     def __init__(self, replica: Replica, slices: Slices) -> None:
         super().__init__(replica)
         self._slices = slices
+        # Waits for the other shards, given whether a change may revoke access, and a timeout.
+        self.spread: Callable[[bool, float], Awaitable[None]] | None = None
         self.issuers = Issuers(replica.config, lambda: replica.clock.elapsed_ms() / 1000)
 
     async def SignIn(  # noqa: N802
@@ -48,6 +51,7 @@ class SignInCalls(ServiceBase):
         if not 0 < len(request.id_token) <= ID_TOKEN_BYTES_MAX:
             faults.add("id_token", f"must have 1 to {ID_TOKEN_BYTES_MAX} characters")
         faults.refuse_if_any()
+        self._require_home()
         now_s = self._replica.clock.now_ms() / 1000
         who = await self.issuers.verify(request.id_token, request.nonce_secret, now_s)
 
@@ -65,7 +69,9 @@ class SignInCalls(ServiceBase):
             session = SignInSession(sha256, who.principal, who.display_name, who.issuer.name, bound)
             return commands.SignIn(session, who.issuer.session_ms)
 
-        return access_pb2.SignInResponse(session=session_proto(await self._change(decide, context)))
+        session = await self._change(decide, context)
+        await self._await_shards(context, revokes=False)
+        return access_pb2.SignInResponse(session=session_proto(session))
 
     async def ListIssuers(  # noqa: N802
         self, request: access_pb2.ListIssuersRequest, context: CallContext
@@ -113,8 +119,26 @@ class SignInCalls(ServiceBase):
             faults.expected("issuer", issuer, QUEUE_ALLOWED)
         key = self._key(context, "EndSessions", request.request_id, faults, who, issuer)
         faults.refuse_if_any()
-        count = await self._execute(commands.EndSessions(key, who, issuer), context)
+        count = await self._write(commands.EndSessions(key, who, issuer), context, revokes=True)
         return access_pb2.EndSessionsResponse(count=count or 0)
+
+    async def _write(
+        self, command: commands.Command, context: CallContext, *, revokes: bool
+    ) -> Any:
+        """Changes the access rules, and waits until every shard has applied the change."""
+        self._require_home()
+        value = await self._execute(command, context)
+        await self._await_shards(context, revokes=revokes)
+        return value
+
+    async def _await_shards(self, context: CallContext, *, revokes: bool) -> None:
+        if self.spread is not None and self._replica.state.sharding.is_sharded:
+            await self.spread(revokes, context.timeout_s())
+
+    def _require_home(self) -> None:
+        if shard := self._replica.config.shard_id:
+            message = f"shard {shard} has only a copy of the access rules; send the call to shard 0"
+            raise RequestError("SHARD_REFUSED", message)
 
     def _check_issuers(self, bindings: Iterable[Binding], faults: Violations) -> None:
         """A new or changed binding must name a configured issuer, so that a typo is noticed."""

@@ -1,0 +1,176 @@
+"""The tables that the home shard copies into every other shard's log, and how a shard stores them.
+
+To copy another table, add it to `TABLES`. Its records must be immutable, and `marker` must change
+when they do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
+from tocsin_node.core.command import CopyChecked, CopyRows, SetShards
+from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.shards import set_shards
+from tocsin_node.core.sharding import Placement, Shard
+from tocsin_node.core.store.state import State
+
+
+class Table(NamedTuple):
+    """One copied table.
+
+    Attributes:
+        rows: the records by key. On a shard, it returns what `put` has stored.
+        put, remove: change a shard's copy. They must not raise, even for an unknown key.
+        authenticates: for a table of credentials, whether a record lets its holder in.
+    """
+
+    name: str
+    row_type: Any
+    rows: Callable[[State], Mapping[str, Any]]
+    put: Callable[[State, Any], object]
+    remove: Callable[[State, str], object]
+    authenticates: Callable[[Any], bool] | None = None
+
+
+def _enable_auth(state: State, enabled: bool) -> None:
+    state.access.enabled = True
+
+
+def _put_policy(state: State, policy: NamespacePolicy) -> None:
+    state.access.put(policy)
+    state.changed_gates[ScopeKind.NAMESPACE, policy.name] = None
+
+
+def _remove_policy(state: State, name: str) -> None:
+    state.access.namespaces.pop(name, None)
+    state.changed_gates[ScopeKind.NAMESPACE, name] = None
+
+
+def _put_session(state: State, session: SignInSession) -> None:
+    state.access.sign_ins.remove_session(session.id)
+    state.access.sign_ins.put_session(session)
+
+
+def _put_shard(state: State, shard: Shard) -> None:
+    set_shards(state, SetShards((shard,)))
+
+
+_TABLES = (
+    Table(
+        "auth",
+        bool,
+        lambda state: {"enabled": True} if state.access.enabled else {},
+        _enable_auth,
+        lambda state, key: None,  # Authentication is never turned off.
+    ),
+    Table(
+        "shards",
+        Shard,
+        lambda state: {str(key): each for key, each in state.sharding.shards.items()},
+        _put_shard,
+        lambda state, key: None,  # A removed shard keeps its record.
+    ),
+    Table(
+        "directory",
+        Placement,
+        lambda state: state.sharding.directory,
+        lambda state, placement: state.sharding.put(placement),
+        lambda state, key: state.sharding.directory.pop(key, None),
+    ),
+    Table(
+        "namespaces",
+        NamespacePolicy,
+        lambda state: state.access.namespaces,
+        _put_policy,
+        _remove_policy,
+    ),
+    Table(
+        "principals",
+        Principal,
+        lambda state: state.access.principals,
+        lambda state, principal: state.access.put(principal),
+        lambda state, key: state.access.principals.pop(key, None),
+    ),
+    Table(
+        "bindings",
+        Binding,
+        lambda state: state.access.sign_ins.bindings,
+        lambda state, binding: state.access.sign_ins.put_binding(binding),
+        lambda state, key: state.access.sign_ins.remove_binding(key),
+    ),
+    Table(
+        "tokens",
+        Token,
+        lambda state: state.access.tokens,
+        lambda state, token: state.access.put(token),
+        lambda state, key: state.access.tokens.pop(key, None),
+        authenticates=lambda token: not (token.revoked or token.suspended),
+    ),
+    Table(
+        "sign_ins",
+        SignInSession,
+        lambda state: state.access.sign_ins.sessions,
+        _put_session,
+        lambda state, key: state.access.sign_ins.remove_session(key),
+        authenticates=lambda session: True,
+    ),
+)
+TABLES: Mapping[str, Table] = {table.name: table for table in _TABLES}
+
+
+def marker(state: State) -> object:
+    """A value that changes with each entry at home that may have changed a copied table."""
+    access = state.access
+    return (
+        access.changed_index,
+        len(access.sign_ins.sessions),
+        state.sharding.put_count,
+        state.index if state.changed_gates else 0,
+    )
+
+
+def decode_row(table: str, data: bytes) -> Any:
+    """Raises KeyError or msgspec.DecodeError."""
+    return msgspec.msgpack.decode(data, type=TABLES[table].row_type)
+
+
+def copy_rows(state: State, command: CopyRows) -> Result:
+    """Rejects rows that were chosen for another revision, so a late sender cannot undo anything."""
+    copied = state.sharding.copied
+    if not state.sharding.shard_id:
+        return Rejected(Reason.STALE_PLAN, "only a founded shard other than home keeps a copy")
+    if command.revision != copied.revision or command.version < copied.newest:
+        return Rejected(Reason.STALE_PLAN, "the shard's copy has changed since it was read")
+    try:
+        rows = [
+            (TABLES[row.table], row.key, row.data and decode_row(row.table, row.data))
+            for row in command.rows
+        ]
+    except (KeyError, msgspec.DecodeError) as error:
+        return Rejected(Reason.SCHEMA_TOO_OLD, f"a copied row cannot be read: {error}")
+    for table, key, record in rows:
+        if record:
+            table.put(state, record)
+        else:
+            table.remove(state, key)
+    if rows:
+        state.access.changed_index = state.index
+    state.sharding.copied = replace(
+        copied,
+        revision=copied.revision + 1,
+        version=command.version if command.last else copied.version,
+        newest=command.newest,
+    )
+    return Applied()
+
+
+def copy_checked(state: State, command: CopyChecked) -> Result:
+    copied = state.sharding.copied
+    state.sharding.copied = replace(copied, checked_term=max(copied.checked_term, command.term))
+    return Applied()

@@ -1,0 +1,184 @@
+"""Access rules that are changed at home and enforced by every shard."""
+
+import asyncio
+import contextlib
+
+import grpc
+import pytest
+
+from tests.support.api import refusal, until
+from tests.support.shards import sharded
+from tocsin.access import AccessPolicy, NamespacePolicy, Principal
+from tocsin.errors import FailedPrecondition
+from tocsin.v1 import access_pb2, access_pb2_grpc, run_pb2
+from tocsin_node.core.sharding import Placement
+from tocsin_node.shards.copies import editions, receiver, sender, wiring
+
+
+@pytest.fixture
+def brief(monkeypatch):
+    """Shortens the wait for a shard that is down."""
+    monkeypatch.setattr(wiring, "REVOCATION_WAIT_S", 0.5)
+    monkeypatch.setattr(wiring, "GRANT_WAIT_S", 0.5)
+
+
+@contextlib.asynccontextmanager
+async def holder(cluster, shard, token, node="n1"):
+    stubs = cluster.shards[shard].connect(node, token)
+    stubs.access = access_pb2_grpc.AccessServiceStub(stubs.channel)
+    stubs.pin = [("tocsin-shard", str(shard))]
+    try:
+        yield stubs
+    finally:
+        await stubs.channel.close()
+
+
+async def who(cluster, shard, token, node="n1"):
+    """The caller's roles, or the reason for which the shard refuses it."""
+    async with holder(cluster, shard, token, node) as stubs:
+        call = stubs.access.WhoAmI(access_pb2.WhoAmIRequest(), metadata=stubs.pin, timeout=20)
+        try:
+            return list((await call).principal.roles)
+        except grpc.aio.AioRpcError:
+            return (await refusal(call)).reason
+
+
+async def assert_same(cluster):
+    home = editions.capture(await cluster.state())
+    for shard in cluster.shards:
+        assert editions.capture(await cluster.state(shard)) == home
+
+
+async def test_each_change_has_reached_every_shard_when_its_call_returns(tmp_path):
+    async with sharded(tmp_path, 3, secured=True) as cluster, cluster.client() as admin:
+        issued = await admin.create_token("ci", ["viewer:a"])
+        await assert_same(cluster)
+        assert await who(cluster, 2, issued.secret) == ["viewer:a"]
+
+        session = await admin.open_session()
+        await assert_same(cluster)
+        assert await who(cluster, 1, session.secret) == ["admin"]
+        async with holder(cluster, 0, session.secret) as stubs:
+            await stubs.access.CloseSession(access_pb2.CloseSessionRequest())
+        assert await who(cluster, 1, session.secret) == "UNAUTHENTICATED"
+
+        many = [Principal(f"p{number}", ["monitor"]) for number in range(1_200)]
+        await admin.apply_access(AccessPolicy(many, [NamespacePolicy("a", ["q"])]))
+        await assert_same(cluster)
+        await cluster.add_shard()
+        assert await (await cluster.leader()).shards.copies.behind(3, timeout_s=20) == []
+        await assert_same(cluster)
+
+        await admin.apply_access(AccessPolicy(many[:1]), prune=True)
+        await assert_same(cluster)
+        assert await who(cluster, 3, issued.secret) == "UNAUTHENTICATED"
+
+
+async def test_a_revocation_ends_a_stream_on_another_shard(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        issued = await admin.create_token("ci", ["viewer:*"])
+        guard = (await cluster.leader(1)).guard
+        async with holder(cluster, 1, issued.secret) as stubs:
+            watch = stubs.runs.WatchRuns(run_pb2.WatchRunsRequest(), metadata=stubs.pin)
+            await until(lambda: guard._streams)
+            await admin.revoke_token(issued.token.id)
+
+            async def read():
+                async for _ in watch:
+                    pass
+
+            assert (await refusal(read())).reason == "ACCESS_CHANGED"
+
+
+async def test_a_revocation_names_the_shards_that_have_not_applied_it(tmp_path, brief):
+    async with sharded(tmp_path, 3, secured=True) as cluster, cluster.client() as admin:
+        old = await admin.create_token("ci", ["monitor"])
+        await cluster.stop_shard(2)
+        new = await admin.create_token("other", ["monitor"])  # a grant needs no other shard
+        for revoke in (
+            lambda: admin.revoke_token(old.token.id),
+            lambda: admin.apply_access(AccessPolicy([Principal("ci", [])])),
+            lambda: admin.end_sessions("ann"),
+        ):
+            with pytest.raises(FailedPrecondition, match="shard 2 has not applied") as raised:
+                await revoke()
+            assert raised.value.reason == "SHARDS_BEHIND"
+        assert await who(cluster, 1, old.secret) == "UNAUTHENTICATED"
+
+        await cluster.start_shard(2)
+        assert await who(cluster, 2, old.secret) == "UNAUTHENTICATED"
+        assert await who(cluster, 2, new.secret) == ["monitor"]
+        await admin.revoke_token(old.token.id)
+
+
+async def test_without_home_a_restarted_shard_takes_a_siblings_rules_or_its_own(tmp_path, brief):
+    async with sharded(tmp_path, 3, secured=True) as cluster:
+        async with cluster.client() as admin:
+            revoked = await admin.create_token("ci", ["monitor"])
+            await cluster.stop_shard(2)
+            kept = await admin.create_token("other", ["monitor"])
+            with pytest.raises(FailedPrecondition):
+                await admin.revoke_token(revoked.token.id)
+        await cluster.stop_shard(0)
+
+        await cluster.start_shard(2)
+        assert await who(cluster, 2, revoked.secret) == "UNAUTHENTICATED"
+        assert await who(cluster, 2, kept.secret) == ["monitor"]
+
+        await asyncio.gather(cluster.stop_shard(1), cluster.stop_shard(2))
+        await cluster.start_shard(2)
+        assert await who(cluster, 2, kept.secret) == ["monitor"]
+        assert await who(cluster, 2, "unknown") == "LEADER_NOT_READY"
+
+        await cluster.start_shard(0)
+        async with asyncio.timeout(20):
+            while (reason := await who(cluster, 2, "unknown")) != "UNAUTHENTICATED":
+                assert reason in ("LEADER_NOT_READY", "OVERLOADED")
+                await asyncio.sleep(0.1)
+
+
+async def test_no_node_trusts_its_old_copy_before_the_leader_has_looked(tmp_path, monkeypatch):
+    async with sharded(tmp_path, nodes=3, secured=True) as cluster:
+        async with cluster.client() as admin:
+            issued = await admin.create_token("ci", ["monitor"])
+        await cluster.stop_shard(1)
+        looked, refresh = asyncio.Event(), receiver.Receiver.refresh
+
+        async def held(self, timeout_s):
+            await looked.wait()
+            return await refresh(self, timeout_s)
+
+        monkeypatch.setattr(receiver.Receiver, "refresh", held)
+        await cluster.start_shard(1)
+        calls = [
+            asyncio.create_task(who(cluster, 1, issued.secret, node)) for node in ("n1", "n2", "n3")
+        ]
+        done, _ = await asyncio.wait(calls, timeout=0.3)
+        assert all(each.result() != ["monitor"] for each in done)
+        looked.set()
+        assert ["monitor"] in await asyncio.gather(*calls)
+
+
+async def test_an_unknown_token_is_checked_at_home(tmp_path, monkeypatch):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await admin.create_token("first", ["monitor"])
+        home = await cluster.leader()
+        monkeypatch.setattr(home._services.access, "spread", None)
+        monkeypatch.setattr(sender, "marker", lambda state: 0)
+        await admin.create_token("second", ["monitor"])
+        issued = await admin.create_token("third", ["monitor"])
+        assert await who(cluster, 1, issued.secret) == ["monitor"]
+
+
+async def test_the_directory_is_copied_and_only_home_changes_access(tmp_path, monkeypatch):
+    monkeypatch.setattr(sender, "RECHECK_MS", 3_600_000)
+    async with sharded(tmp_path) as cluster:
+        home, other = await cluster.state(), await cluster.state(1)
+        home.sharding.put(Placement("billing", 1, home.index))
+        await cluster.add_shard()
+        await until(lambda: "billing" in other.sharding.directory and 2 in other.sharding.shards)
+
+        async with holder(cluster, 1, None) as stubs:
+            request = access_pb2.ApplyAccessRequest(request_id="a" * 32)
+            refused = await refusal(stubs.access.ApplyAccess(request, metadata=stubs.pin))
+        assert refused.reason == "SHARD_REFUSED"
