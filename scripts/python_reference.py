@@ -21,7 +21,7 @@ SECTIONS = {
     "Clients": ("client._sync", "client._async", "client._triggered"),
     "Workers and handlers": ("worker", "sync_report", "context", "logs"),
     "Schedules and calendars": ("schedule", "calendar"),
-    "Types": ("types", "params", "_log_chunk", "access", "usage", "diagnostics", "graph"),
+    "Types": ("types", "params", "_log_chunk", "access", "usage", "diagnostics", "graph", "shards"),
     "Errors": ("errors",),
     "Fencing and idempotency": ("fencing", "idempotency"),
     "Webhooks": ("webhooks",),

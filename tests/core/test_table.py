@@ -662,7 +662,8 @@ def test_the_machine_does_what_the_table_says(m: Machine, command: str, state: s
 
 
 def test_every_command_and_every_state_is_in_the_table() -> None:
-    kinds = {kind.__name__ for kind in get_args(c.AnyCommand)}
+    # Commands between shards act on whole namespaces; tests/shards covers them.
+    kinds = {k.__name__ for k in get_args(c.AnyCommand) if not issubclass(k, c.ShardCommand)}
     assert kinds == {re.split(r",", name)[0] for name in COMMANDS}
     assert {str(state) for state in RunState} | {NO_RUN, CANCELLING} == set(STATES)
     assert [row[0] for row in ROWS if len(row) != len(ROWS[0])] == [], "rows with missing cells"

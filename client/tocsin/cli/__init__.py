@@ -57,6 +57,7 @@ _COMMANDS = {
     "credentials": ("tocsin.cli.credentials", "Keep credential files up to date."),
     "access": ("tocsin.cli.access", "Onboard teams; manage roles, grants and quotas."),
     "cluster": ("tocsin.cli.cluster", "Check node health, take backups, transfer leadership."),
+    "shard": ("tocsin.cli.shard", "Add shards and move namespaces between them."),
     "doctor": ("tocsin.cli.doctor", "Find common problems and show how to fix them."),
     "backup": ("tocsin_node.cli.backup", "Check a backup file, or make one from a stopped node."),
     "restore": ("tocsin_node.cli.restore", "Restore a cluster's data directories from a backup."),

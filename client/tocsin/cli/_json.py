@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from tocsin import access, calendar, diagnostics, graph, types, usage
+from tocsin import access, calendar, diagnostics, graph, shards, types, usage
 from tocsin._convert.job import to_job
 from tocsin._convert.params import to_param
 from tocsin.params import Param
@@ -28,6 +28,7 @@ from tocsin.v1 import (
     overview_pb2,
     queue_pb2,
     run_pb2,
+    shard_pb2,
     usage_pb2,
     worker_pb2,
 )
@@ -49,6 +50,8 @@ MESSAGES: dict[type[object], type[Message]] = {
     diagnostics.Stall: job_pb2.Stall,
     graph.GraphNode: overview_pb2.GraphNode,
     graph.JobGraph: overview_pb2.JobGraph,
+    shards.Move: shard_pb2.Move,
+    shards.Shard: shard_pb2.Shard,
     types.After: job_pb2.After,
     types.Attempt: run_pb2.Attempt,
     types.AttemptDetails: run_pb2.AttemptDetails,

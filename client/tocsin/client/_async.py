@@ -21,6 +21,7 @@ from tocsin.client._jobs import JobCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._runs import RunCalls
+from tocsin.client._shards import ShardCalls
 from tocsin.client._stalls import StallCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._usage import UsageCalls
@@ -43,6 +44,7 @@ class AsyncClient(
     FenceCalls,
     WorkerCalls,
     ClusterCalls,
+    ShardCalls,
     AccessCalls,
 ):
     """A client for asyncio. It has the same arguments, methods and errors as `Client`.

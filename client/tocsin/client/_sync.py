@@ -234,6 +234,17 @@ class Client:
     remove_host = _blocking(AsyncClient.remove_host)
     drain_worker = _blocking(AsyncClient.drain_worker)
 
+    # Shards
+    list_shards = _blocking(AsyncClient.list_shards)
+    locate_namespaces = _blocking(AsyncClient.locate_namespaces)
+    add_shard = _blocking(AsyncClient.add_shard)
+    remove_shard = _blocking(AsyncClient.remove_shard)
+    move_namespaces = _blocking(AsyncClient.move_namespaces)
+    wait_for_move = _blocking(AsyncClient.wait_for_move)
+    list_moves = _blocking(AsyncClient.list_moves)
+    abort_move = _blocking(AsyncClient.abort_move)
+    plan_balance = _blocking(AsyncClient.plan_balance)
+
     # Cluster
     node_diagnostics = _blocking(AsyncClient.node_diagnostics)
     cluster_status = _blocking(AsyncClient.cluster_status)
