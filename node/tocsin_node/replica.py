@@ -62,7 +62,7 @@ class Changes:
     """
 
     state: State
-    index: int
+    index: int  # with the shard's offset, like the versions and tokens that the entry made
     runs: Collection[str]
     jobs: Collection[str]
     gates: tuple[Scope, ...] = ()  # queues and namespaces whose limits changed
@@ -204,6 +204,7 @@ class Replica:
         Returns:
             For each operation the results of its commands.
         """
+        offset = self.state.sharding.index_offset  # the entry may raise it for later ones
         results = apply_payloads(self.state, index, stamp_ms, payloads)
         self.clock.observe(self.state.time_ms)
         for key, release in self.state.changed_zones:
@@ -213,7 +214,7 @@ class Replica:
             self._tell(
                 Changes(
                     state,
-                    index,
+                    index + offset,
                     state.changed_runs,
                     state.changed_jobs,
                     tuple(state.changed_gates),

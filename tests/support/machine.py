@@ -37,7 +37,7 @@ class Machine:
         self.requests = 0
 
     def apply(self, *commands: c.Command | Group) -> list[Result]:
-        return machine.apply_entry(self.state, self.state.index + 1, self.now_ms, commands)
+        return machine.apply_entry(self.state, self.state.log_index + 1, self.now_ms, commands)
 
     def one(self, command: c.Command) -> Result:
         (result,) = self.apply(command)

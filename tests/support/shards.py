@@ -8,7 +8,13 @@ import socket
 from tests.support.api import DEADLINE_S, Cluster, config, until
 from tocsin import AsyncClient
 from tocsin._transport.addresses import split_address
-from tocsin_node.core.command import AddShard, SetShards, SetShardState
+from tocsin_node.core.command import (
+    AddShard,
+    AdoptNamespace,
+    PlaceNamespace,
+    SetShards,
+    SetShardState,
+)
 from tocsin_node.core.sharding import ShardState
 from tocsin_node.runtime.ports import PORTS
 from tocsin_node.server import Server
@@ -81,6 +87,12 @@ class Sharded:
     @staticmethod
     def _knows(server, listed):
         return set(server.group.replica.state.sharding.shards.values()) == set(listed)
+
+    async def place(self, namespace, shard):
+        """Places a new namespace in a shard."""
+        placement = (await self.execute(0, PlaceNamespace(namespace, shard))).value
+        assert placement.shard == shard, placement
+        await self.execute(shard, AdoptNamespace(namespace, placement.epoch))
 
     def servers(self):
         return [server for cluster in self.shards.values() for server in cluster.servers.values()]

@@ -801,6 +801,34 @@ class CopyChecked(ShardCommand, frozen=True, tag=186):
     term: int
 
 
+class PlaceNamespace(ShardCommand, frozen=True, tag=135):
+    """Chooses the first shard of a namespace, at home."""
+
+    namespace: str
+    shard: int  # unless the namespace has data at home, or a fence prefix ties it to a shard
+
+
+class AdoptNamespace(ShardCommand, frozen=True, tag=136):
+    """Makes a shard the owner of a namespace that home has placed there."""
+
+    namespace: str
+    epoch: int
+
+
+class CloseQueue(ShardCommand, frozen=True, tag=137):
+    """Stops further namespaces from using a queue, while home chooses its anchor."""
+
+    queue: str
+
+
+class OpenQueue(ShardCommand, frozen=True, tag=138):
+    """Gives a closed queue its anchor. Without one, it undoes the `CloseQueue`."""
+
+    queue: str
+    closed_index: int
+    namespace: str | None = None  # empty: nobody uses the queue
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -866,6 +894,10 @@ AnyCommand = (
     | AddShard
     | SetShardState
     | FoundShard
+    | PlaceNamespace
+    | AdoptNamespace
+    | CloseQueue
+    | OpenQueue
     | SetShards
     | CopyRows
     | CopyChecked

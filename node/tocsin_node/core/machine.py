@@ -23,6 +23,7 @@ from typing import Any
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.command import (
     AddShard,
+    AdoptNamespace,
     AdvanceFence,
     AdvanceParent,
     AdvanceWide,
@@ -36,6 +37,7 @@ from tocsin_node.core.command import (
     CancelDeleted,
     CancelRuns,
     ClockBase,
+    CloseQueue,
     CloseSession,
     Command,
     Complete,
@@ -61,9 +63,11 @@ from tocsin_node.core.command import (
     Lapse,
     LeaseUsed,
     MoveRuns,
+    OpenQueue,
     OpenSession,
     PauseGate,
     PauseJob,
+    PlaceNamespace,
     RaiseAlert,
     RaiseOverdue,
     RecordAction,
@@ -97,6 +101,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     access,
     alerts,
+    anchors,
     audit,
     bulk,
     calendars,
@@ -111,11 +116,14 @@ from tocsin_node.core.rules import (
     notifications,
     occurrences,
     overdue,
+    ownership,
     parents,
+    placement,
     reruns,
     runs,
     shards,
     sign_ins,
+    ties,
     zones,
 )
 from tocsin_node.core.rules import backfill as backfills
@@ -133,18 +141,27 @@ def apply_entry(
     """Applies the commands of one log entry, in order.
 
     Args:
-        index: log index of the entry; the fencing token of every grant in it.
+        index: log index of the entry. Plus the shard's offset, it is `state.index`, and the
+            fencing token of every grant in the entry.
         stamp_ms: the leader's cluster time when it closed the entry, UTC milliseconds.
 
     Returns:
         One result for each command. `state.changed_runs` and `changed_jobs` then name what changed.
     """
+    sharding = state.sharding
+    index += sharding.index_offset
     assert index > state.index, f"entry {index} is not newer than {state.index}"
     state.begin_entry(index, stamp_ms)
     results: list[Result] = []
     for command in commands:
         if isinstance(command, Group):
-            results += _GROUP_HANDLERS[type(command)](state, command)
+            rule = _GROUP_HANDLERS[type(command)]
+            if sharding.shards:
+                results += ownership.apply_group(state, command, rule)
+            else:
+                results += rule(state, command)
+        elif sharding.shards and (refused := _shard_refusal(state, command)) is not None:
+            results.append(refused)
         elif (key := getattr(command, "request", None)) is not None and key.actor is not None:
             results.append(audit.apply_as(state, key.actor, command, _HANDLERS[type(command)]))
         else:
@@ -162,6 +179,8 @@ def refusal(state: State, command: Command) -> Rejected | None:
 
     So that what is refused anyway need not enter the log. When it does, it is checked again.
     """
+    if state.sharding.shards and (refused := _shard_refusal(state, command)) is not None:
+        return refused
     check = _CHECKS.get(type(command))
     if check is None:
         return None
@@ -170,6 +189,15 @@ def refusal(state: State, command: Command) -> Rejected | None:
         if known is not None:
             return known if isinstance(known, Rejected) else None
     return check(state, command)
+
+
+def _shard_refusal(state: State, command: Command) -> Rejected | None:
+    """Checked before the request id, because a repeat must go to the current owner too."""
+    return (
+        ownership.command_refusal(state, command)
+        or ties.batch_refusal(state, command)
+        or anchors.gate_refusal(state, command)
+    )
 
 
 def _use_schema(state: State, command: UseSchema) -> Result:
@@ -284,6 +312,10 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     AddShard: shards.add_shard,
     SetShardState: shards.set_shard_state,
     FoundShard: shards.found_shard,
+    PlaceNamespace: placement.place_namespace,
+    AdoptNamespace: placement.adopt_namespace,
+    CloseQueue: anchors.close_queue,
+    OpenQueue: anchors.open_queue,
     SetShards: shards.set_shards,
     CopyRows: copies.copy_rows,
     CopyChecked: copies.copy_checked,

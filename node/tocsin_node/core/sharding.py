@@ -48,3 +48,11 @@ class Ownership(Record, frozen=True):
     epoch: int
     phase: Phase
     peer: int = HOME  # the other shard of that epoch's move
+
+
+class Anchor(Record, frozen=True):
+    """The namespace whose shard alone may use a limited queue. See rules/anchors.py."""
+
+    queue: str
+    namespace: str  # empty: nobody uses the queue yet
+    closed_index: int = 0  # if not 0, the entry at home since which it takes no new users

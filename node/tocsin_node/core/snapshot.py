@@ -55,7 +55,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.rerun import Rerun
-from tocsin_node.core.sharding import Ownership, Placement, Shard
+from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
 from tocsin_node.core.store.history import use_calendar, use_calendars
 from tocsin_node.core.store.interning import SHARED_MAX
 from tocsin_node.core.store.jobs import add_jobs
@@ -685,7 +685,7 @@ def _load_access(state: State, record: Principal | Token | NamespacePolicy) -> N
     state.access.put(record)
 
 
-def _load_sharding(state: State, record: Shard | Placement | Ownership) -> None:
+def _load_sharding(state: State, record: Shard | Placement | Ownership | Anchor) -> None:
     state.sharding.put(record)
 
 
@@ -862,6 +862,7 @@ _TABLES = (
     _Table("shards", Shard, lambda state: state.sharding.shards.values(), _load_sharding),
     _Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
     _Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
+    _Table("anchors", Anchor, lambda state: state.sharding.anchors.values(), _load_sharding),
     _Table(
         "copied",
         Copied,

@@ -109,7 +109,7 @@ class EmbeddedEngine:
 
     @property
     def applied_index(self) -> int:
-        return self.replica.state.index
+        return self.replica.state.log_index
 
     @property
     def last_index(self) -> int:

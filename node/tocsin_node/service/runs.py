@@ -590,6 +590,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "repeats only the children that did not succeed",
         Reason.PARTS_CHANGED: f"run {name} has other parts than its job has now; retry it with "
         "its own definition, or run the job again",
+        Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
+        "count; retry it with its job's current definition",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending",
     }
     rejected = Rejected(reason, messages.get(reason, str(reason)), {"run": name})

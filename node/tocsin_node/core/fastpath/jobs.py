@@ -50,6 +50,8 @@ def create_all(state: State, command: CreateJobs) -> bool:
         return False
     if any(has_links(spec) or zones.refusal(state, spec) for spec in templates):
         return False
+    if any(spec.queue in state.sharding.anchors for spec in templates):
+        return False
     index, now_ms, mark_ms = state.index, state.time_ms, command.mark_time_ms
     next_times = [state.interner.time(each) for each in command.next_times_ms]
     watches = [alerts.begun(each, now_ms=now_ms) for each in templates]

@@ -12,7 +12,7 @@ from tocsin_node.core.access import GROUP, Binding, NamespacePolicy, Principal, 
 from tocsin_node.core.command import ApplyAccess, CloseSession, EnableAuth, OpenSession, RevokeToken
 from tocsin_node.core.model import DAY_MS, ScopeKind, utc_text
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, teams
+from tocsin_node.core.rules import checks, fence_ties, teams
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
 
@@ -87,7 +87,16 @@ def cannot_apply(state: State, command: ApplyAccess) -> Rejected | None:
         added = sum(name not in stored for name in wanted)
         if added and len(stored) + added > RECORDS_MAX:
             return _too_many(kind)
-    return teams.cannot_apply(state, command)
+    return teams.cannot_apply(state, command) or _ties_shards(state, command)
+
+
+def _ties_shards(state: State, command: ApplyAccess) -> Rejected | None:
+    if not (state.sharding.is_sharded and command.namespaces):
+        return None
+    policies = {} if command.prune else dict(state.access.namespaces)
+    for new in command.namespaces:
+        policies[new.name] = _merged(state.access.policy(new.name), new) if command.merge else new
+    return fence_ties.grant_refusal(state, policies.values())
 
 
 def plan(state: State, command: ApplyAccess) -> list[Change]:

@@ -11,7 +11,7 @@ import hashlib
 
 from tocsin_node.core.model import After, Cause, Condition, JobSpec, Origin, Run, RunState, new_run
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import holds, overdue
+from tocsin_node.core.rules import holds, overdue, ties
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -28,11 +28,13 @@ def upstream_jobs(spec: JobSpec) -> list[str]:
 
 
 def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> Rejected | None:
-    """Why a definition may not depend on the jobs that it names; None when it may.
+    """Why a definition may not depend on the jobs or the queue that it names; None if it may.
 
     Args:
         before: the definition that it replaces. What that one named may have been deleted since.
     """
+    if state.sharding.shards and (refused := ties.job_refusal(state, name, spec)) is not None:
+        return refused
     if not (spec.after or spec.needs):
         return None
     known = upstream_jobs(before) if before is not None else []

@@ -13,7 +13,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import Fence
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules import capacity, fence_ties
 from tocsin_node.core.store.state import State
 
 
@@ -43,6 +43,8 @@ def advance(state: State, command: AdvanceFence) -> Result:
 
 def refusal(state: State, command: AdvanceFence) -> Rejected | None:
     """Why a fence cannot be raised by that token; None when it can, if there is room for it."""
+    if (refused := fence_ties.advance_refusal(state, command)) is not None:
+        return refused
     run = state.runs.get(command.run)
     fence = state.fence(command.resource)
     if run is None:

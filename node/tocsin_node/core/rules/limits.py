@@ -25,7 +25,7 @@ from tocsin_node.core.model import (
     utc_text,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import anchors, checks
 from tocsin_node.core.store.counters import LeaseCounter, key_name
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -193,6 +193,7 @@ def set_gate(state: State, command: SetGate) -> Result:
         level_time_ms=state.time_ms,
     )
     state.put_gate(gate)
+    anchors.gate_changed(state, command)
     checks.remember(state, command.request, command.name)
     return Applied(gate)
 
@@ -209,6 +210,7 @@ def pause_gate(state: State, command: PauseGate) -> Result:
     note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
     gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
     state.put_gate(gate)
+    anchors.gate_changed(state, command)
     checks.remember(state, command.request, command.name)
     return Applied(gate)
 
@@ -219,6 +221,7 @@ def delete_gate(state: State, command: DeleteGate) -> Result:
     if (refused := cannot_delete_gate(state, command)) is not None:
         return refused
     state.drop_gate((command.kind, command.name))
+    anchors.gate_changed(state, command)
     checks.remember(state, command.request, command.name)
     return Applied()
 

@@ -42,10 +42,12 @@ from tocsin_node.core.model import (
     RunProgress,
     RunState,
     changed,
+    namespace_of,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     alerts,
+    anchors,
     brakes,
     capacity,
     checks,
@@ -482,6 +484,10 @@ def cannot_retry(
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
+    if not current_definition and anchors.use_refusal(
+        state, namespace_of(name), run.template.queue
+    ):
+        return Reason.SHARDS_TIED
     return None if _has_room(state, run) else Reason.QUOTA_EXCEEDED
 
 

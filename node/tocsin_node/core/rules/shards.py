@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import AddShard, FoundShard, SetShards, SetShardState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import anchors
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.core.store.state import State
 
@@ -26,6 +27,8 @@ def add_shard(state: State, command: AddShard) -> Result:
         if other.port_offset == shard.port_offset:
             message = f"shard {other.id} already has the port offset {shard.port_offset}"
             return Rejected(Reason.SHARD_REFUSED, message)
+    if not sharding.is_sharded:
+        anchors.anchor_all(state)
     sharding.put(shard)
     return Applied(shard)
 

@@ -27,6 +27,8 @@ def put_job(state: State, job: Job) -> None:
         moved = before.due_time_ms != job.due_time_ms or before.paused != job.paused
         if changed:
             unindex_key(state, before)
+            state.links.count_queue(job.template.queue, namespace_of(job.name), +1)
+            state.links.count_queue(before.template.queue, namespace_of(job.name), -1)
             _index_after(state, before, job)
         if changed or moved:
             state.due.leave(before)
@@ -53,9 +55,11 @@ def add_jobs(state: State, names: list[str], jobs: list[Job]) -> None:
     """Stores and indexes new jobs."""
     state.has_edits = True
     state.jobs.update(zip(names, jobs, strict=True))
-    for namespace, payloads in by_namespace(names, [job.payload for job in jobs]).items():
+    grouped = by_namespace(names, [job.payload for job in jobs])
+    for namespace, payloads in grouped.items():
         state.jobs_by_namespace.add(namespace, len(payloads))
         state.usage.payloads.add(namespace, sum(map(len, payloads)))
+    state.links.add_jobs(jobs, namespace if len(grouped) == 1 else None)
     state.due.add_all(jobs)
     for job in jobs:
         template = job.template
@@ -76,6 +80,7 @@ def drop_job(state: State, name: str) -> None:
     state.tombstones.pop(name, None)
     _index_after(state, job, None)
     state.jobs_by_namespace.add(namespace_of(name), -1)
+    state.links.count_queue(job.template.queue, namespace_of(name), -1)
     state.due.leave(job)
     unindex_key(state, job)
     state.usage.payloads.add(namespace_of(name), -len(job.payload))
@@ -93,6 +98,8 @@ def drop_job(state: State, name: str) -> None:
 
 
 def _index_after(state: State, before: Job | None, job: Job | None) -> None:
+    if before is not None and not before.deleted:
+        state.links.count_pairs(before, -1)
     if before is not None:
         for after in before.template.after:
             _discard(state.dependants, after.job, before.name)
@@ -103,6 +110,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
         for watched in _watched_by(before):
             _discard(state.subscriptions, watched, before.name)
     if job is not None and not job.deleted:
+        state.links.count_pairs(job, +1)
         for after in job.template.after:
             state.dependants.setdefault(after.job, {})[job.name] = None
         for need in job.template.needs:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin_node.core.copies import Copied
-from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, Shard, ShardState
+from tocsin_node.core.sharding import HOME, Anchor, Ownership, Phase, Placement, Shard, ShardState
 
 _HOME = Shard(HOME, 0, ShardState.ACTIVE)
 
@@ -17,6 +17,9 @@ class Sharding:
         self.shards: dict[int, Shard] = {}  # by id, without home
         self.directory: dict[str, Placement] = {}  # decided at home; only a hint elsewhere
         self.ownership: dict[str, Ownership] = {}
+        self.anchors: dict[str, Anchor] = {}  # by queue; decided at home
+        self.changed_index = 0  # of the last entry that changed what home copies; local
+        self.index_floor = 0  # see `raise_index`; 0 between entries
         self.copied = Copied()
         self.put_count = 0  # not replicated; it shows listeners that a record has changed
 
@@ -46,6 +49,15 @@ class Sharding:
         placement = self.directory.get(namespace)
         return self.shard_id == HOME and (placement is None or placement.shard == HOME)
 
+    def holds(self, namespace: str) -> bool:
+        """Whether the namespace is owned, or sealed and not yet released."""
+        record = self.ownership.get(namespace)
+        return self.owns(namespace) or (record is not None and record.phase is Phase.SEALED)
+
+    def raise_index(self, past: int) -> None:
+        """Raises the offset when this entry ends, so that all later entries are above `past`."""
+        self.index_floor = max(self.index_floor, past)
+
     def hint(self, namespace: str) -> int | None:
         """The shard to ask about a namespace. None if this shard knows of no placement."""
         record, placement = self.ownership.get(namespace), self.directory.get(namespace)
@@ -63,10 +75,12 @@ class Sharding:
     def load_identity(self, row: tuple[int, int]) -> None:
         self.shard_id, self.index_offset = row
 
-    def put(self, record: Shard | Placement | Ownership) -> None:
+    def put(self, record: Shard | Placement | Ownership | Anchor) -> None:
         self.put_count += 1
         if isinstance(record, Shard):
             self.shards[record.id] = record
+        elif isinstance(record, Anchor):
+            self.anchors[record.queue] = record
         elif isinstance(record, Placement):
             self.directory[record.namespace] = record
         else:

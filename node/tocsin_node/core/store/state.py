@@ -51,6 +51,7 @@ from tocsin_node.core.store.fences import Fences
 from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.links import Links
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
@@ -152,6 +153,7 @@ class State:
         "leases",
         "ledger",
         "limits",
+        "links",
         "loaded_templates",
         "namespace_leases",
         "needed_by",
@@ -189,7 +191,7 @@ class State:
     )
 
     def __init__(self, on_names: Callable[[Collection[str]], None] = lambda names: None) -> None:
-        self.index = 0
+        self.index = 0  # the log index plus `sharding.index_offset`, as are all stored indexes
         self.term = 0
         self.schema = 1  # of the newest commands that every member understands
         self.terms: deque[Term] = deque(maxlen=TERMS_MAX)  # oldest first
@@ -259,6 +261,7 @@ class State:
         self.tombstones: OrderedSet = {}  # deleted jobs of which a run has not ended
         self.dependants: dict[str, OrderedSet] = {}  # jobs that run after one, by its name
         self.needed_by: dict[str, OrderedSet] = {}  # jobs that need one, by its name
+        self.links = Links()
         self.subscriptions: dict[str, OrderedSet] = {}  # by the job, or the namespace, they watch
         self.calendar_jobs: dict[str, OrderedSet] = {}  # jobs that name a calendar, by its name
         self.wide_active: dict[int, BulkOperation] = {}  # those that are not over, oldest first
@@ -273,6 +276,11 @@ class State:
         self.due = Due(self.jobs, on_names)
 
     # -- questions ---------------------------------------------------------------------------------
+
+    @property
+    def log_index(self) -> int:
+        """The Raft index of the newest entry. Only this may be compared with the engine's."""
+        return self.index - self.sharding.index_offset
 
     def job(self, name: str) -> Job | None:
         """The job of that name; None also for one that is deleted and waits for its last lease."""
@@ -375,6 +383,10 @@ class State:
             self.due.pass_over(2 * len(self.changed_jobs))
         if self.changed_runs:
             self.feed.append(self.index, self.changed_runs)
+        if floor := self.sharding.index_floor:
+            step, self.sharding.index_floor = max(0, floor - self.index), 0
+            self.sharding.index_offset += step
+            self.index += step
 
     def index_of(self, job: Job) -> RunIndex:
         """A job's run index. It is created on first use and lasts until the job is removed."""

@@ -162,7 +162,8 @@ def outcome_of(result: Result) -> tuple[worker_pb2.CompletionOutcome.ValueType, 
         if result.repeated:
             return worker_pb2.COMPLETION_OUTCOME_ALREADY_APPLIED, 0
         return worker_pb2.COMPLETION_OUTCOME_APPLIED, 0
-    if result.reason is Reason.RUN_NOT_FOUND:
+    # Leases never move, so a report about a namespace that is leaving or has left is outdated.
+    if result.reason in (Reason.RUN_NOT_FOUND, Reason.WRONG_SHARD, Reason.NAMESPACE_MOVING):
         return worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND, 0
     assert result.reason is Reason.FENCED, f"a report was refused: {result.message}"
     return worker_pb2.COMPLETION_OUTCOME_FENCED, int(result.detail["current_token"])

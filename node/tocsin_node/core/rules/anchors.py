@@ -1,0 +1,121 @@
+"""Keeps the users of a limited queue in one shard, so that one `apply` counts all their grants.
+
+Home gives each limited queue an anchor, which is a namespace, and copies it to all shards. Only
+the shard that owns the anchor accepts a new user of the queue, so the limit follows a move.
+
+To choose an anchor, home first closes the queue to new users. Once every shard has applied that,
+their lists of users can only shrink. Home reads the lists and opens the queue again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tocsin_node.core import command as c
+from tocsin_node.core.model import ScopeKind, namespace_of
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import fence_ties, ownership
+from tocsin_node.core.sharding import HOME, Anchor
+from tocsin_node.core.store.state import State
+
+
+def users(state: State, queues: Iterable[str]) -> dict[str, set[str]]:
+    """By queue, the namespaces of this shard with a job or an unfinished run in it."""
+    found = {queue: set(state.links.queue_jobs.get(queue, ())) for queue in queues}
+    # Only a run of a past version can be in another queue than its job.
+    if found and any(past.spec.queue in found for past in state.versions.each()):
+        for run in map(state.runs.__getitem__, (*state.unfinished(), *state.families.started)):
+            if run.template.queue in found:
+                found[run.template.queue].add(namespace_of(run.job))
+    # A namespace that has left may not be deleted yet.
+    return {queue: set(filter(state.sharding.holds, names)) for queue, names in found.items()}
+
+
+def is_limited(state: State, queue: str) -> bool:
+    gate = state.gates.get((ScopeKind.QUEUE, queue))
+    return gate is not None and bool(gate.max_held or gate.rate_runs)
+
+
+def use_refusal(state: State, namespace: str, queue: str) -> Rejected | None:
+    """Why a namespace of this shard cannot put a job or a run into a queue."""
+    anchor = state.sharding.anchors.get(queue)
+    if anchor is None or namespace in state.links.queue_jobs.get(queue, ()):
+        return None
+    if anchor.closed_index or not anchor.namespace:
+        message = f"the limit of queue {queue} is being assigned to a shard; retry"
+        return Rejected(Reason.NAMESPACE_MOVING, message, {"namespace": namespace, "queue": queue})
+    refused = ownership.refusal(state, anchor.namespace)
+    if refused is None or refused.reason is Reason.NAMESPACE_MOVING:
+        return refused
+    problem = f"queue {queue} has a limit, and namespaces of two shards would use it"
+    return fence_ties.tie_refusal(problem, namespace, int(refused.detail.get("shard", HOME)))
+
+
+def gate_refusal(state: State, command: c.Command) -> Rejected | None:
+    """Only home changes a queue, and it sets a limit only on one that has an anchor."""
+    if not isinstance(command, c.SetGate | c.PauseGate | c.DeleteGate):
+        return None
+    if command.kind is not ScopeKind.QUEUE:
+        return None
+    if state.sharding.shard_id != HOME:
+        if isinstance(command, c.PauseGate) and command.until_ms and not command.paused:
+            return None  # a timed pause ends even while home is down
+        return _not_home(command.name)
+    if isinstance(command, c.SetGate) and (command.max_held or command.rate_runs):
+        anchor = state.sharding.anchors.get(command.name)
+        if anchor is None or (anchor.closed_index and not is_limited(state, command.name)):
+            return _changed(command.name)
+    return None
+
+
+def gate_changed(state: State, command: c.SetGate | c.PauseGate | c.DeleteGate) -> None:
+    """Has a changed queue copied to the other shards. Without a limit it needs no anchor."""
+    if command.kind is ScopeKind.QUEUE and state.sharding.is_sharded:
+        state.sharding.changed_index = state.index
+        if not isinstance(command, c.PauseGate) and not is_limited(state, command.name):
+            state.sharding.anchors.pop(command.name, None)
+
+
+def anchor_all(state: State) -> None:
+    """Anchors the limited queues when the first shard is added, and all users are at home."""
+    queues = [name for kind, name in state.gates if kind is ScopeKind.QUEUE]
+    for queue, names in users(state, (name for name in queues if is_limited(state, name))).items():
+        state.sharding.anchors[queue] = Anchor(queue, min(names, default=""))
+
+
+def close_queue(state: State, command: c.CloseQueue) -> Result:
+    """Yields the index that `OpenQueue` must name."""
+    if state.sharding.shard_id != HOME:
+        return _not_home(command.queue)
+    anchor = state.sharding.anchors.get(command.queue, Anchor(command.queue, ""))
+    state.sharding.anchors[command.queue] = replace(anchor, closed_index=state.index)
+    state.sharding.changed_index = state.index
+    return Applied(state.index)
+
+
+def open_queue(state: State, command: c.OpenQueue) -> Result:
+    if state.sharding.shard_id != HOME:
+        return _not_home(command.queue)
+    anchors, queue = state.sharding.anchors, command.queue
+    anchor = anchors.get(queue)
+    if anchor is None or anchor.closed_index != command.closed_index:
+        return _changed(queue)
+    if command.namespace is not None and anchor.closed_index:
+        anchors[queue] = Anchor(queue, command.namespace)
+    elif is_limited(state, queue):
+        anchors[queue] = Anchor(queue, anchor.namespace)
+    else:
+        del anchors[queue]
+    state.sharding.changed_index = state.index
+    return Applied()
+
+
+def _not_home(queue: str) -> Rejected:
+    message = f"only shard {HOME} can change queue {queue}"
+    return Rejected(Reason.WRONG_SHARD, message, {"queue": queue, "shard": str(HOME)})
+
+
+def _changed(queue: str) -> Rejected:
+    return Rejected(Reason.STALE_PLAN, f"queue {queue} was changed concurrently; retry")

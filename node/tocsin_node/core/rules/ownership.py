@@ -1,0 +1,87 @@
+"""Rejects commands for a namespace that this shard does not own, or that is being moved.
+
+The directory only routes calls. These checks are what keeps a namespace in one shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import compress
+from typing import Any
+
+from msgspec.structs import replace
+
+from tocsin_node.core import command as c
+from tocsin_node.core.batch import Fires, Grants, Group
+from tocsin_node.core.model import RunState, namespace_of
+from tocsin_node.core.result import Reason, Rejected, Result
+from tocsin_node.core.rules import touches
+from tocsin_node.core.sharding import Phase
+from tocsin_node.core.store.state import State
+
+_FROZEN = (Phase.SEALED, Phase.RECEIVING)
+# A quiet namespace starts nothing, and its start deadlines stand still.
+_STOPPED_BY_QUIET = (c.Fire, Fires, c.Grant, Grants, c.Lapse)
+
+
+def refusal(state: State, namespace: str, *, even_if_quiet: bool = False) -> Rejected | None:
+    """Why this shard cannot change a namespace now; None if it can."""
+    sharding = state.sharding
+    record = sharding.ownership.get(namespace)
+    if record is not None and (
+        record.phase in _FROZEN or (even_if_quiet and record.phase is Phase.QUIET)
+    ):
+        return moving(namespace)
+    if sharding.owns(namespace):
+        return None
+    message = f"namespace {namespace} is not in shard {sharding.shard_id}"
+    detail = {"namespace": namespace}
+    if (shard := sharding.hint(namespace)) not in (None, sharding.shard_id):
+        message, detail["shard"] = f"{message}; ask shard {shard}", str(shard)
+    return Rejected(Reason.WRONG_SHARD, message, detail)
+
+
+def moving(namespace: str) -> Rejected:
+    message = f"namespace {namespace} is moving to another shard; retry"
+    return Rejected(Reason.NAMESPACE_MOVING, message, {"namespace": namespace})
+
+
+def command_refusal(state: State, command: c.Command) -> Rejected | None:
+    """Rejects a whole command if it touches any such namespace.
+
+    A batch is not applied in part, so its request id is not stored and it can be sent again.
+    """
+    is_stopped = isinstance(command, _STOPPED_BY_QUIET) or _starts_parent(state, command)
+    for namespace in touches.namespaces(state, command):
+        if (refused := refusal(state, namespace, even_if_quiet=is_stopped)) is not None:
+            return refused
+    return None
+
+
+def _starts_parent(state: State, command: c.Command) -> bool:
+    run = state.runs.get(command.run) if isinstance(command, c.AdvanceParent) else None
+    return run is not None and run.state is not RunState.LEASED
+
+
+def apply_group(
+    state: State, group: Group, rule: Callable[[State, Any], list[Result]]
+) -> list[Result]:
+    """Applies the items of a group that this shard may apply, and rejects the others."""
+    is_stopped = isinstance(group, _STOPPED_BY_QUIET)
+    refused = {
+        namespace: rejected
+        for namespace in touches.namespaces(state, group)
+        if (rejected := refusal(state, namespace, even_if_quiet=is_stopped)) is not None
+    }
+    if not refused:
+        return rule(state, group)
+    refusals = [refused.get(namespace_of(name)) for name in touches.names(state, group)]
+    results = iter(rule(state, _only(group, [each is None for each in refusals])))
+    return [next(results) if each is None else each for each in refusals]
+
+
+def _only(group: Group, kept: list[bool]) -> Group:
+    """The group with some of its items. Each of its lists is a column."""
+    fields = ((name, getattr(group, name)) for name in group.__struct_fields__)
+    columns = {name: list(compress(value, kept)) for name, value in fields if type(value) is list}
+    return replace(group, **columns)

@@ -1,0 +1,60 @@
+"""Gives a new namespace its first shard: home decides, and that shard then adopts it."""
+
+from __future__ import annotations
+
+from tocsin_node.core.command import AdoptNamespace, PlaceNamespace
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import fence_ties, ownership
+from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, ShardState
+from tocsin_node.core.store.state import State
+
+PLACEMENTS_MAX = 100_000  # rows of the directory
+
+
+def place_namespace(state: State, command: PlaceNamespace) -> Result:
+    """Yields the placement, which is not the wanted one if the namespace or a tie has a shard."""
+    sharding, namespace = state.sharding, command.namespace
+    if sharding.shard_id != HOME:
+        message = f"only shard {HOME} can place a namespace"
+        return Rejected(Reason.WRONG_SHARD, message, {"shard": str(HOME)})
+    if (known := sharding.directory.get(namespace)) is not None:
+        return Applied(known, repeated=True)
+    if fence_ties.is_moving(state, namespace):
+        return ownership.moving(namespace)
+    shard = fence_ties.located(state, namespace)
+    if shard is None:
+        shard = _choose(state, command)
+    if isinstance(shard, Rejected):
+        return shard
+    placement = Placement(namespace, shard, state.index)
+    sharding.put(placement)
+    if shard == HOME:
+        sharding.put(Ownership(namespace, state.index, Phase.ACTIVE))
+    sharding.changed_index = state.index
+    return Applied(placement)
+
+
+def _choose(state: State, command: PlaceNamespace) -> int | Rejected:
+    if len(state.sharding.directory) >= PLACEMENTS_MAX:
+        message = f"a sharded cluster can have at most {PLACEMENTS_MAX} namespaces"
+        return Rejected(Reason.QUOTA_EXCEEDED, message)
+    groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
+    for other in groups.get(command.namespace, ()):
+        if fence_ties.is_moving(state, other):
+            return ownership.moving(other)
+        if (located := fence_ties.located(state, other)) is not None:
+            return located
+    shard = state.sharding.shard(command.shard)
+    if shard is None or shard.state is not ShardState.ACTIVE:
+        return Rejected(Reason.SHARD_NOT_FOUND, f"there is no active shard {command.shard}")
+    return shard.id
+
+
+def adopt_namespace(state: State, command: AdoptNamespace) -> Result:
+    """Takes a namespace that this shard has never seen. After that, only moves change it."""
+    sharding, namespace = state.sharding, command.namespace
+    if namespace in sharding.ownership or sharding.shard_id == HOME:
+        return ownership.refusal(state, namespace) or Applied(repeated=True)
+    sharding.put(Ownership(namespace, command.epoch, Phase.ACTIVE))
+    sharding.raise_index(command.epoch)  # a watch that began at home resumes by revision
+    return Applied()

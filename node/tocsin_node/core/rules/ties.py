@@ -1,0 +1,115 @@
+"""Finds the namespaces that must share a shard, and rejects writes that would tie two shards.
+
+Namespaces are tied by `after` and `needs`, by a queue with a limit (see anchors.py), and by
+fences (see fence_ties.py). Calendars, subscriptions and concurrency keys never leave a namespace.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Iterator
+
+from tocsin_node.core import command as c
+from tocsin_node.core.model import JobSpec, namespace_of
+from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.rules import anchors, fence_ties, ownership
+from tocsin_node.core.rules.fence_ties import Tie
+from tocsin_node.core.store.links import foreign_jobs
+from tocsin_node.core.store.state import State
+
+
+def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
+    """The namespaces, and all of this shard that must move with them.
+
+    Returns:
+        For each namespace, why it was added. The reason is empty for those that were given.
+    """
+    found = dict.fromkeys(namespaces, "")
+    neighbours: dict[str, list[tuple[str, str]]] = defaultdict(list)
+    for one, other, reason in _ties(state):
+        neighbours[one].append((other, reason))
+        neighbours[other].append((one, reason))
+    queue = deque(found)
+    while queue:
+        for other, reason in sorted(neighbours.get(queue.popleft(), ())):
+            if other not in found:
+                found[other] = reason
+                queue.append(other)
+    # A namespace with a fence prefix may have no shard yet. It is later placed with its ties.
+    return {name: why for name, why in found.items() if not why or state.sharding.holds(name)}
+
+
+def _ties(state: State) -> Iterator[Tie]:
+    for one, other in state.links.pairs:
+        yield Tie(one, other, f"a job of {one} depends on a job of {other}")
+    for rerun in filter(None, map(state.reruns.get, state.wide_active)):
+        first = rerun.jobs[0].job
+        for part in rerun.jobs[1:]:
+            reason = f"a backfill of {first} also runs {part.job}"
+            yield Tie(namespace_of(first), namespace_of(part.job), reason)
+    for queue, users in anchors.users(state, state.sharding.anchors).items():
+        hub = state.sharding.anchors[queue].namespace
+        hub = hub if hub and state.sharding.holds(hub) else min(users, default="")
+        for user in users:
+            yield Tie(hub, user, f"{hub} and {user} share the limit of queue {queue}")
+    yield from fence_ties.ties(state)
+
+
+def queues_of(state: State, namespaces: Collection[str]) -> list[str]:
+    """The limited queues that follow these namespaces to another shard."""
+    return [each.queue for each in state.sharding.anchors.values() if each.namespace in namespaces]
+
+
+def shard_for(
+    state: State, namespace: str, upstream: Iterable[str] = (), queues: Iterable[str] = ()
+) -> int | None:
+    """At home, the shard that the first jobs of a new namespace are tied to; None if any will do.
+
+    `PlaceNamespace` itself takes fence prefixes into account.
+
+    Args:
+        upstream: the namespaces of the jobs that they run after or need.
+        queues: those that they use. The queues granted to the namespace count too.
+    """
+    used = (*queues, *state.access.policy(namespace).queues)
+    hubs = (each.namespace for each in map(state.sharding.anchors.get, used) if each is not None)
+    for other in (*upstream, *hubs):
+        if other not in ("", namespace) and (shard := fence_ties.located(state, other)) is not None:
+            return shard
+    return None
+
+
+def job_refusal(state: State, name: str, spec: JobSpec) -> Rejected | None:
+    """Why this shard cannot store a definition, because of what it shares with other namespaces."""
+    if not state.sharding.is_sharded:
+        return None
+    for job in foreign_jobs(name, spec):
+        if (refused := ownership.refusal(state, namespace_of(job))) is not None:
+            is_moving = refused.reason is Reason.NAMESPACE_MOVING
+            return refused if is_moving else _other_shard(state, name, job)
+    return anchors.use_refusal(state, namespace_of(name), spec.queue)
+
+
+def _other_shard(state: State, name: str, job: str) -> Rejected:
+    here, shard = state.sharding.shard_id, state.sharding.hint(namespace_of(job))
+    if shard is None or shard == here:
+        problem = f"{name} depends on {job}, which does not exist or is in another shard"
+        return fence_ties.tie_refusal(problem, namespace_of(job), here)
+    problem = f"{name} is in shard {here} and depends on {job} in shard {shard}"
+    return fence_ties.tie_refusal(problem, namespace_of(name), shard)
+
+
+def batch_refusal(state: State, command: c.Command) -> Rejected | None:
+    """Rejects a whole batch if one of its jobs must wait, so that this is not its final answer."""
+    jobs: Iterable[tuple[str, JobSpec]] = ()
+    if isinstance(command, c.ApplyJobs):
+        jobs = ((item.name, item.spec) for item in command.items if not isinstance(item, str))
+    elif isinstance(command, c.CreateJobs) and state.sharding.anchors:
+        specs, numbers = list(map(state.interner.decoded, command.definitions)), command.numbers
+        numbers = numbers * len(command.names) if len(numbers) == 1 else numbers
+        jobs = zip(command.names, map(specs.__getitem__, numbers), strict=True)
+    for name, spec in jobs:
+        refused = job_refusal(state, name, spec)
+        if refused is not None and refused.reason is Reason.NAMESPACE_MOVING:
+            return refused
+    return None

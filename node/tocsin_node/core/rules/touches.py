@@ -1,0 +1,85 @@
+"""Declares which namespaces each command reads or changes, for the check of ownership.
+
+Every command needs a row, except a `ShardCommand`, whose rule checks epochs and phases itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from tocsin_node.core import command as c
+from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
+from tocsin_node.core.model import ScopeKind, WideKind, namespace_of
+from tocsin_node.core.store.state import State
+
+# Returns names that begin with a namespace: those of jobs, runs, calendars or namespaces.
+_Names = Callable[[State, Any], Sequence[str]]
+
+
+def namespaces(state: State, command: c.Command | Group) -> Collection[str]:
+    """The namespaces that a command touches, in an order that follows from the command."""
+    found = names(state, command)
+    if len(found) > 1 and namespace_of(min(found)) == namespace_of(max(found)):
+        found = found[:1]  # every name between these two has the same namespace
+    return dict.fromkeys([name.partition("/")[0] for name in found])
+
+
+def names(state: State, command: c.Command | Group) -> Sequence[str]:
+    """What a command touches. A group has one name for each of its items."""
+    return () if isinstance(command, c.ShardCommand) else NAMES[type(command)](state, command)
+
+
+def _gate(state: State, command: c.SetGate | c.PauseGate | c.DeleteGate) -> Sequence[str]:
+    return [command.name] if command.kind is ScopeKind.NAMESPACE else ()
+
+
+def _bulk_operation(state: State, command: c.AdvanceWide) -> Sequence[str]:
+    """Its subject begins with the name of its calendar or job."""
+    change = state.wide_active.get(command.change)
+    return () if change is None or change.kind is WideKind.TZDATA else [change.subject]
+
+
+def _backfill(state: State, command: c.BeginBackfill) -> Sequence[str]:
+    return [command.name, *(part.job for part in command.rerun)]
+
+
+def _batch(state: State, command: c.ApplyJobs) -> Sequence[str]:
+    return [item.name for item in command.items if not isinstance(item, str)]
+
+
+def _rows(read: _Names, *kinds: type) -> dict[type, _Names]:
+    return dict.fromkeys(kinds, read)
+
+
+NAMES: dict[type, _Names] = {
+    **_rows(
+        lambda state, command: [command.name],
+        *(c.CreateJob, c.UpdateJob, c.DeleteJob, c.PauseJob, c.ResumeJob, c.TriggerJob),
+        *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
+        *(c.SetCalendar, c.DeleteCalendar),
+    ),
+    **_rows(
+        lambda state, command: [command.run],
+        *(c.Grant, c.Complete, c.Release, c.Expire, c.Lapse, c.LeaseUsed, c.SaveCheckpoint),
+        *(c.AdvanceFence, c.AdvanceParent, c.FailUnmet),
+    ),
+    **_rows(
+        lambda state, command: command.names,
+        *(c.CreateJobs, c.CancelRuns, c.RetryRuns, c.MoveRuns, c.SweepRuns, Fires, MixedFires),
+    ),
+    **_rows(lambda state, command: command.runs, c.ReleaseRuns, c.EndChildren, Grants, Successes),
+    **_rows(lambda state, command: [command.job], c.CancelDeleted, c.RerunTimes),
+    **_rows(_gate, c.SetGate, c.PauseGate, c.DeleteGate),
+    **_rows(_bulk_operation, c.AdvanceWide, c.EndWide, c.BackfillRuns, c.EndBackfill),
+    c.BeginBackfill: _backfill,
+    c.ApplyJobs: _batch,
+    # These concern the shard as a whole.
+    **_rows(
+        lambda state, command: (),
+        *(c.BeginTerm, c.ClockBase, c.UseSchema, c.SetByteLimits, c.BeginIncarnation),
+        *(c.SetZones, c.BeginTzdata, c.ReportAlarms, c.JoinHost, c.HostsAbsent, c.RemoveHost),
+        *(c.EnableAuth, c.ApplyAccess, c.RevokeToken, c.OpenSession, c.CloseSession),
+        *(c.SignIn, c.EndSessions, c.RecordAction),
+    ),
+}

@@ -1,0 +1,57 @@
+"""Indexes which namespaces use each queue, and which namespaces name each other's jobs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from operator import attrgetter
+
+from tocsin_node.core.model import Job, JobSpec, namespace_of
+
+_queue_of = attrgetter("template.queue")
+
+
+class Links:
+    """Derived from the jobs. The order of its keys differs after a snapshot."""
+
+    __slots__ = ("pairs", "queue_jobs")
+
+    def __init__(self) -> None:
+        # By queue, the number of jobs in each namespace, including deleted ones that still exist.
+        self.queue_jobs: dict[str, Counter[str]] = {}
+        self.pairs = Counter[tuple[str, str]]()  # by a job's namespace and another that it names
+
+    def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:
+        """Counts the queues of new jobs. `namespace` is the one that all have, if they do."""
+        if namespace is not None:
+            for queue, count in Counter(map(_queue_of, jobs)).items():
+                self.count_queue(queue, namespace, count)
+            return
+        uses = Counter([(job.template.queue, job.name.partition("/")[0]) for job in jobs])
+        for (queue, own), count in uses.items():
+            self.count_queue(queue, own, count)
+
+    def count_queue(self, queue: str, namespace: str, count: int) -> None:
+        users = self.queue_jobs.get(queue)
+        if users is None:
+            users = self.queue_jobs[queue] = Counter()
+        users[namespace] += count
+        if not users[namespace]:
+            del users[namespace]
+            if not users:
+                del self.queue_jobs[queue]
+
+    def count_pairs(self, job: Job, count: int) -> None:
+        for other in foreign_jobs(job.name, job.template):
+            pair = namespace_of(job.name), namespace_of(other)
+            self.pairs[pair] += count
+            if not self.pairs[pair]:
+                del self.pairs[pair]
+
+
+def foreign_jobs(name: str, spec: JobSpec) -> Iterator[str]:
+    """The jobs of other namespaces that a definition runs after, needs or watches."""
+    named = [each.job for each in spec.after] + [each.job for each in spec.needs]
+    if spec.notify is not None:
+        named += spec.notify.jobs
+    return (other for other in named if namespace_of(other) != namespace_of(name))
