@@ -70,19 +70,17 @@ def gate_refusal(state: State, command: c.Command) -> Rejected | None:
     return None
 
 
-def gate_changed(state: State, command: c.SetGate | c.PauseGate | c.DeleteGate) -> None:
-    """Has a changed queue copied to the other shards. Without a limit it needs no anchor."""
-    if command.kind is ScopeKind.QUEUE and state.sharding.is_sharded:
-        state.sharding.changed_index = state.index
-        if not isinstance(command, c.PauseGate) and not is_limited(state, command.name):
-            state.sharding.anchors.pop(command.name, None)
+def gate_changed(state: State, command: c.SetGate | c.DeleteGate) -> None:
+    """A queue without a limit needs no anchor."""
+    if command.kind is ScopeKind.QUEUE and not is_limited(state, command.name):
+        state.sharding.drop_anchor(command.name)
 
 
 def anchor_all(state: State) -> None:
     """Anchors the limited queues when the first shard is added, and all users are at home."""
     queues = [name for kind, name in state.gates if kind is ScopeKind.QUEUE]
     for queue, names in users(state, (name for name in queues if is_limited(state, name))).items():
-        state.sharding.anchors[queue] = Anchor(queue, min(names, default=""))
+        state.sharding.put(Anchor(queue, min(names, default="")))
 
 
 def close_queue(state: State, command: c.CloseQueue) -> Result:
@@ -90,25 +88,23 @@ def close_queue(state: State, command: c.CloseQueue) -> Result:
     if state.sharding.shard_id != HOME:
         return _not_home(command.queue)
     anchor = state.sharding.anchors.get(command.queue, Anchor(command.queue, ""))
-    state.sharding.anchors[command.queue] = replace(anchor, closed_index=state.index)
-    state.sharding.changed_index = state.index
+    state.sharding.put(replace(anchor, closed_index=state.index))
     return Applied(state.index)
 
 
 def open_queue(state: State, command: c.OpenQueue) -> Result:
     if state.sharding.shard_id != HOME:
         return _not_home(command.queue)
-    anchors, queue = state.sharding.anchors, command.queue
-    anchor = anchors.get(queue)
+    sharding, queue = state.sharding, command.queue
+    anchor = sharding.anchors.get(queue)
     if anchor is None or anchor.closed_index != command.closed_index:
         return _changed(queue)
     if command.namespace is not None and anchor.closed_index:
-        anchors[queue] = Anchor(queue, command.namespace)
+        sharding.put(Anchor(queue, command.namespace))
     elif is_limited(state, queue):
-        anchors[queue] = Anchor(queue, anchor.namespace)
+        sharding.put(Anchor(queue, anchor.namespace))
     else:
-        del anchors[queue]
-    state.sharding.changed_index = state.index
+        sharding.drop_anchor(queue)
     return Applied()
 
 

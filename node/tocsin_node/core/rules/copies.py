@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
 from tocsin_node.core.command import CopyChecked, CopyRows, SetShards
-from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.model import ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.limits import put_settings
 from tocsin_node.core.rules.shards import set_shards
-from tocsin_node.core.sharding import Placement, Shard
+from tocsin_node.core.sharding import Anchor, Placement, Shard
 from tocsin_node.core.store.state import State
 
 
@@ -61,6 +62,17 @@ def _put_shard(state: State, shard: Shard) -> None:
     set_shards(state, SetShards((shard,)))
 
 
+def _queues(state: State) -> dict[str, ScopeLimits]:
+    """The settings of the queues. Each shard has its own buckets."""
+    gates = (gate for gate in state.gates.values() if gate.kind is ScopeKind.QUEUE)
+    return {gate.name: replace(gate, level=0, level_time_ms=0) for gate in gates}
+
+
+def _remove_queue(state: State, name: str) -> None:
+    if (ScopeKind.QUEUE, name) in state.gates:
+        state.drop_gate((ScopeKind.QUEUE, name))
+
+
 _TABLES = (
     Table(
         "auth",
@@ -82,6 +94,14 @@ _TABLES = (
         lambda state: state.sharding.directory,
         lambda state, placement: state.sharding.put(placement),
         lambda state, key: state.sharding.directory.pop(key, None),
+    ),
+    Table("queues", ScopeLimits, _queues, put_settings, _remove_queue),
+    Table(
+        "anchors",
+        Anchor,
+        lambda state: state.sharding.anchors,
+        lambda state, anchor: state.sharding.put(anchor),
+        lambda state, queue: state.sharding.drop_anchor(queue),
     ),
     Table(
         "namespaces",

@@ -176,26 +176,29 @@ def set_gate(state: State, command: SetGate) -> Result:
     if (refused := cannot_set_gate(state, command)) is not None:
         return refused
     old = state.gates.get(scope)
-    gate = old or ScopeLimits(command.kind, command.name, state.index)
-    # A bucket that was there keeps what it held, so that a change gives nothing away.
-    interval_ms = max(1, command.rate_interval_ms)
-    full = left = command.burst * interval_ms
-    if gate.rate_runs:
-        left = level(gate, state.time_ms) * interval_ms // gate.rate_interval_ms
     gate = replace(
-        gate,
+        old or ScopeLimits(command.kind, command.name, state.index),
         version=state.index,
         max_held=command.max_held,
         rate_runs=command.rate_runs,
-        rate_interval_ms=interval_ms,
+        rate_interval_ms=max(1, command.rate_interval_ms),
         burst=command.burst,
-        level=min(left, full),
-        level_time_ms=state.time_ms,
     )
-    state.put_gate(gate)
+    gate = put_settings(state, gate)
     anchors.gate_changed(state, command)
     checks.remember(state, command.request, command.name)
     return Applied(gate)
+
+
+def put_settings(state: State, gate: ScopeLimits) -> ScopeLimits:
+    """Stores limits. An existing bucket keeps its level, so that a change gives nothing away."""
+    old = state.gates.get((gate.kind, gate.name))
+    full = left = gate.burst * gate.rate_interval_ms
+    if old is not None and old.rate_runs:
+        left = level(old, state.time_ms) * gate.rate_interval_ms // old.rate_interval_ms
+    gate = replace(gate, level=min(left, full), level_time_ms=state.time_ms)
+    state.put_gate(gate)
+    return gate
 
 
 def pause_gate(state: State, command: PauseGate) -> Result:
@@ -210,7 +213,6 @@ def pause_gate(state: State, command: PauseGate) -> Result:
     note, until_ms = (command.note, command.until_ms) if command.paused else ("", 0)
     gate = replace(gate, version=state.index, paused=command.paused, note=note, until_ms=until_ms)
     state.put_gate(gate)
-    anchors.gate_changed(state, command)
     checks.remember(state, command.request, command.name)
     return Applied(gate)
 

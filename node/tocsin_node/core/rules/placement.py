@@ -30,7 +30,6 @@ def place_namespace(state: State, command: PlaceNamespace) -> Result:
     sharding.put(placement)
     if shard == HOME:
         sharding.put(Ownership(namespace, state.index, Phase.ACTIVE))
-    sharding.changed_index = state.index
     return Applied(placement)
 
 

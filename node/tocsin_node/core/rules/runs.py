@@ -484,9 +484,8 @@ def cannot_retry(
         return Reason.RUN_SUCCEEDED
     if run.nominal_time_ms is not None and run.reason == LAPSED:
         return Reason.RUN_LAPSED
-    if not current_definition and anchors.use_refusal(
-        state, namespace_of(name), run.template.queue
-    ):
+    queue = run.template.queue
+    if not current_definition and anchors.use_refusal(state, namespace_of(name), queue):
         return Reason.SHARDS_TIED
     return None if _has_room(state, run) else Reason.QUOTA_EXCEEDED
 

@@ -18,7 +18,6 @@ class Sharding:
         self.directory: dict[str, Placement] = {}  # decided at home; only a hint elsewhere
         self.ownership: dict[str, Ownership] = {}
         self.anchors: dict[str, Anchor] = {}  # by queue; decided at home
-        self.changed_index = 0  # of the last entry that changed what home copies; local
         self.index_floor = 0  # see `raise_index`; 0 between entries
         self.copied = Copied()
         self.put_count = 0  # not replicated; it shows listeners that a record has changed
@@ -74,6 +73,9 @@ class Sharding:
 
     def load_identity(self, row: tuple[int, int]) -> None:
         self.shard_id, self.index_offset = row
+
+    def drop_anchor(self, queue: str) -> None:
+        self.put_count += self.anchors.pop(queue, None) is not None
 
     def put(self, record: Shard | Placement | Ownership | Anchor) -> None:
         self.put_count += 1
