@@ -28,7 +28,7 @@ from tocsin.types import Event, Part, Run
 from tocsin.worker import Worker
 from tocsin.worker._attempt import Setting, call_arguments, encoded_result
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
-from tocsin.worker._session import Session
+from tocsin.worker._shards import ShardSessions
 
 if TYPE_CHECKING:
     from tocsin_node.embedded.cluster import EmbeddedCluster
@@ -271,7 +271,7 @@ class Cluster:
 
     def __init__(self, embedded: EmbeddedCluster) -> None:
         self._embedded = embedded
-        self._served: list[tuple[Worker, Session, concurrent.futures.Future[None]]] = []
+        self._served: list[tuple[Worker, ShardSessions, concurrent.futures.Future[None]]] = []
         self.handler_errors: list[HandlerError] = []
         self.client = AsyncClient(self._pool())
 
@@ -457,7 +457,7 @@ class Cluster:
             wall_ms=self._embedded.wall_ms,
         )
 
-    async def _welcomed(self, session: Session, welcomes: int) -> None:
+    async def _welcomed(self, session: ShardSessions, welcomes: int) -> None:
         """Returns once a leader has taken the worker in again; raises what it refuses it for."""
         running = next(future for _, other, future in self._served if other is session)
         await self._call(

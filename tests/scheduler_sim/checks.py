@@ -359,7 +359,7 @@ class NothingIsLeftOver(Check):
             session = worker.session and dispatcher.sessions.get(worker.instance_id)
             if not session or session.free() <= 0:
                 return [f"{worker.id} cannot be given work"]
-            parts.append((worker.id, worker.session, self._WORKER))
+            parts.append((worker.id, worker.session.home, self._WORKER))
             parts.append((f"the session of {worker.id}", session, self._SESSION))
         return [
             f"{name} still has {field}"

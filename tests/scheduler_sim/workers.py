@@ -35,7 +35,7 @@ class WorkerProcess:
 
     @property
     def instance_id(self):
-        return self.session._identity.instance_id
+        return self.session.home._identity.instance_id
 
     def freeze_for(self, seconds):
         self.session_loop.freeze_for(seconds)

@@ -989,7 +989,7 @@ async def test_what_is_stopped_before_its_turn_is_never_called(kit: Any) -> None
     async def work(ctx: Context) -> None:
         called.append(ctx.fencing_token)
         assert worker._session is not None
-        running, until = worker._session._running, time.monotonic() + kit.PATIENCE
+        running, until = worker._session.home._running, time.monotonic() + kit.PATIENCE
         while len(running) < 2:  # the session's thread has both in hand, and is on its way
             assert time.monotonic() < until
             time.sleep(0)  # noqa: ASYNC251 - this loop must not go on before

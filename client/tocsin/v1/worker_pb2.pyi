@@ -132,6 +132,8 @@ class SessionResponse(_message.Message):
     CHECKPOINT_ACKS_FIELD_NUMBER: _builtins.int
     SEVERAL_FIELD_NUMBER: _builtins.int
     CONFIRMED_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """The leader's first frame."""
@@ -172,6 +174,14 @@ class SessionResponse(_message.Message):
     def confirmed(self) -> Global___Confirmed:
         """Assignments may start. Only for workers whose Hello sets `reads_confirmations`."""
 
+    @_builtins.property
+    def shards(self) -> Global___Shards:
+        """The list of shards has changed. Only for workers whose Hello sets `reads_shards`."""
+
+    @_builtins.property
+    def backlog(self) -> Global___Backlog:
+        """Whether runs wait for this worker. Only with `reads_shards`, in a cluster that has shards."""
+
     def __init__(
         self,
         *,
@@ -185,16 +195,72 @@ class SessionResponse(_message.Message):
         checkpoint_acks: Global___CheckpointAcks | None = ...,
         several: Global___Several | None = ...,
         confirmed: Global___Confirmed | None = ...,
+        shards: Global___Shards | None = ...,
+        backlog: Global___Backlog | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several", "confirmed"]  # noqa: Y015
+    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several", "confirmed", "shards", "backlog"]  # noqa: Y015
     _WhichOneofArgType_msg: _TypeAlias = _typing.Literal["msg", b"msg"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_msg) -> _WhichOneofReturnType_msg | None: ...
 
 Global___SessionResponse: _TypeAlias = SessionResponse  # noqa: Y015
+
+@_typing.final
+class Shards(_message.Message):
+    """The cluster's shards, as one of them knows them. Both lists are empty if none was ever added."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTIVE_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def active(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The shards with which to keep a session, including home, which is 0."""
+
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Shards that were removed. This overrides the `active` list of another shard."""
+
+    def __init__(
+        self,
+        *,
+        active: _abc.Iterable[_builtins.int] | None = ...,
+        removed: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "removed", b"removed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Shards: _TypeAlias = Shards  # noqa: Y015
+
+@_typing.final
+class Backlog(_message.Message):
+    """Tells a worker which shards need its credit. A session begins without a backlog."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    READY_FIELD_NUMBER: _builtins.int
+    ready: _builtins.bool
+    """Runs that this worker can take are ready, beyond those being assigned. It can stay set after
+    other workers have taken them, until this worker offers credit.
+    """
+    def __init__(
+        self,
+        *,
+        ready: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ready", b"ready"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Backlog: _TypeAlias = Backlog  # noqa: Y015
 
 @_typing.final
 class Several(_message.Message):
@@ -291,6 +357,7 @@ class Hello(_message.Message):
     FORGOTTEN_TOKEN_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
+    READS_SHARDS_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -320,6 +387,10 @@ class Hello(_message.Message):
     host: _builtins.str
     """Joins the roster of each of at most 16 queues under this name, with `labels`. 1 to 128 characters
     from `[A-Za-z0-9._-]`. The session fails with HOST_TAKEN if another principal has the name.
+    """
+    reads_shards: _builtins.bool
+    """The worker reads `Shards` and `Backlog`, and keeps a session with every shard. Without this,
+    namespaces that use its queues are kept in the home shard.
     """
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -361,10 +432,11 @@ class Hello(_message.Message):
         forgotten_token: _builtins.int = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
         host: _builtins.str = ...,
+        reads_shards: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_shards", b"reads_shards", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -385,6 +457,9 @@ class Welcome(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     READS_GROUPS_FIELD_NUMBER: _builtins.int
     SENDS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    RELAYED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -401,6 +476,10 @@ class Welcome(_message.Message):
     """
     sends_confirmations: _builtins.bool
     """The node answers credits with `Confirmed`. Set only if Hello sets `reads_confirmations`."""
+    shard: _builtins.int
+    """The shard that this node leads. Its terms, tokens and incarnation are its own."""
+    relayed: _builtins.bool
+    """The stream passes through another process. Set only if Hello sets `reads_shards`."""
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """The longest allowed time between heartbeats."""
@@ -412,6 +491,10 @@ class Welcome(_message.Message):
     @_builtins.property
     def lost(self) -> _containers.RepeatedCompositeFieldContainer[Global___Lease]:
         """The rest of `Hello.held`. Stop these immediately: another worker may have their runs."""
+
+    @_builtins.property
+    def shards(self) -> Global___Shards:
+        """Set only if Hello sets `reads_shards`."""
 
     def __init__(
         self,
@@ -425,10 +508,13 @@ class Welcome(_message.Message):
         incarnation: _builtins.str = ...,
         reads_groups: _builtins.bool = ...,
         sends_confirmations: _builtins.bool = ...,
+        shard: _builtins.int = ...,
+        shards: Global___Shards | None = ...,
+        relayed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "sends_confirmations", b"sends_confirmations", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -914,6 +1000,7 @@ class Completions(_message.Message):
         RETRYABLE_FIELD_NUMBER: _builtins.int
         RETRY_AFTER_FIELD_NUMBER: _builtins.int
         DETAILS_FIELD_NUMBER: _builtins.int
+        WITHDRAWN_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """The attempt succeeded with this result. One larger than `limits.result`, which defaults to
         16 KiB, fails the run.
@@ -924,6 +1011,10 @@ class Completions(_message.Message):
         """The handler never started, and the lease is returned."""
         retryable: _builtins.bool
         """For `error`: the run may be retried. Default: false, which fails the run."""
+        withdrawn: _builtins.bool
+        """For `released`: the slot had been offered to another shard. Such a release never uses an
+        attempt. Ignored in a cluster without shards.
+        """
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -953,10 +1044,11 @@ class Completions(_message.Message):
             retryable: _builtins.bool = ...,
             retry_after: _duration_pb2.Duration | None = ...,
             details: _run_pb2.AttemptDetails | None = ...,
+            withdrawn: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released"]  # noqa: Y015
         _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015

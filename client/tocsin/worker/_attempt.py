@@ -32,7 +32,7 @@ from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._executor import Handover
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
-from tocsin.worker._lease import START_WITHIN, Key
+from tocsin.worker._lease import START_WITHIN, Lease
 from tocsin.worker._logs import Uploader
 from tocsin.worker._secrets import Secrets, revealed
 from tocsin.worker._session import Ended, Item, Report, wire_lease
@@ -172,7 +172,7 @@ class Host:
 
     worker_id: str
     setting: Setting
-    save: Callable[[Key, bytes], concurrent.futures.Future[None]]
+    save: Callable[[Lease, bytes], concurrent.futures.Future[None]]
     ends: Handover[list[Ended]]
     logs: Uploader | None = None
     hooks: Hooks | None = None
@@ -221,7 +221,7 @@ class Attempt(Control):
         return max(0.0, self._timeout_time - self._clock())
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
-        return self._host.save(self._lease.key, data)
+        return self._host.save(self._lease, data)
 
     def secret(self, namespace: str, name: str) -> str:
         value = self._host.secrets.get(namespace, name)

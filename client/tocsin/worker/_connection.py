@@ -16,6 +16,7 @@ from tocsin.worker._lease import CONFIRM_WITHIN
 
 log = logging.getLogger("tocsin.worker")
 
+HOME = 0  # the shard that every cluster has
 FIRST_FRAME_WITHIN = 3.0  # seconds from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
 TICK = 0.25  # seconds; the longest that a deadline is noticed late on another clock
@@ -41,9 +42,13 @@ class Handshake(NamedTuple):
 class Connection:
     """Chooses which node to dial and when. Keeps no state about leases."""
 
-    def __init__(self, pool: Pool, clock: Callable[[], float]) -> None:
+    def __init__(self, pool: Pool, clock: Callable[[], float], shard: int = HOME) -> None:
         self.frame_time = clock()  # when the last frame arrived; the stream's reader updates it
         self._pool = pool
+        self._next_pool: Pool | None = None  # for the next stream
+        self._shard = shard
+        self._of_shard = f" of shard {shard}" if shard != HOME else ""
+        self._relayed = False  # the latest stream passes through another process
         pool.tells = False  # leader changes are logged here, after the handshake
         self._clock = clock
         self._retry = Retry()
@@ -58,14 +63,26 @@ class Connection:
     def start(self) -> None:
         """Marks the start of the search for a leader."""
         self._alone_since = self._clock()
-        log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
+        if self._shard == HOME:
+            log.info("looking for the leader among %s", ", ".join(self._pool.nodes.values()))
+
+    def pin(self, pool: Pool) -> None:
+        """Uses a shard's own pool from the next stream on, and ends a stream that is relayed.
+
+        The relay may be another shard's process, on which this session must not depend.
+        """
+        self._next_pool, pool.tells = pool, False
 
     async def close(self) -> None:
         await self._pool.close()
+        if self._next_pool is not None:
+            await self._next_pool.close()
 
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
         self._welcomed = False
+        if self._next_pool is not None:
+            self._pool, self._next_pool, self._avoid = self._next_pool, None, None
         stream = self._pool.session(await self._pool.choose(self._avoid))
         try:
             async with asyncio.timeout(FIRST_FRAME_WITHIN):
@@ -86,7 +103,10 @@ class Connection:
         if not first.HasField("welcome"):
             stream.cancel()
             return self.redirected(stream, first)
-        self._welcomed = True
+        if first.welcome.shard != self._shard:
+            stream.cancel()
+            return stream.failure("UNAVAILABLE", f"the node is in shard {first.welcome.shard}")
+        self._welcomed, self._relayed = True, first.welcome.relayed
         self._log_welcome(first.welcome)
         self.frame_time = self._clock()
         if self._pool.leader is None:
@@ -97,7 +117,8 @@ class Connection:
         """Records how a stream ended and returns the seconds to wait before dialling again.
 
         Raises:
-            ApiError: the cluster rejects this worker, so retrying cannot help.
+            ApiError: home rejects this worker, so retrying cannot help. Another shard's refusal is
+                only logged: its copy of the access rules may be behind.
         """
         if self._welcomed:
             self._alone_since, self._warned, self._refusals = self._clock(), False, 0
@@ -112,13 +133,17 @@ class Connection:
         elif self._clock() - self._alone_since > LONELY_AFTER and not self._warned:
             self._warned = True
             asked = ", ".join(self._pool.nodes.values())
-            log.warning("no leader for %.0f s among %s: %s", LONELY_AFTER, asked, failure.summary())
+            what = f"no leader{self._of_shard} for {LONELY_AFTER:.0f} s"
+            log.warning("%s among %s: %s", what, asked, failure.summary())
         again = self._retry.next(failure)
         self._retry.failures.clear()  # nobody asks for them, and this goes on for ever
         if again is None:
             self._refusals += failure.code in _FATAL
-            if self._refusals == REFUSALS_MAX:
-                raise failure.error(None)
+            if self._refusals == REFUSALS_MAX and failure.code in _FATAL:
+                if self._shard == HOME:
+                    raise failure.error(None)
+                self._warned = True
+                log.warning("shard %d rejects this worker: %s", self._shard, failure.summary())
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again)
         just_left = self._left is not None and self._clock() - self._left[0] < CONFIRM_WITHIN
@@ -158,16 +183,19 @@ class Connection:
                 return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
             if reason := stream.unneeded_relay():
                 return reason
+            if self._relayed and self._next_pool is not None:
+                return stream.failure("UNAVAILABLE", "the cluster has shards")
 
     def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
         """One line for each change of leader, however many nodes were asked meanwhile."""
+        leader = welcome.node_id + self._of_shard
         if self._left is None:
-            log.info("connected to %s, leader of term %d", welcome.node_id, welcome.term)
+            log.info("connected to %s, leader of term %d", leader, welcome.term)
             return
         (since, failure), self._left = self._left, None
         log.info(
             "connected to %s, leader of term %d, after %.1f s disconnected (%s: %s)",
-            welcome.node_id,
+            leader,
             welcome.term,
             self._clock() - since,
             failure.node,

@@ -50,6 +50,7 @@ class Lease:
         finished: the handler has ended, and its end is not acknowledged yet.
         failed: it has ended without success.
         dropped: it is over, and this process holds it no more.
+        shard: the shard that granted it.
     """
 
     key: Key
@@ -64,6 +65,7 @@ class Lease:
     finished: bool = False
     failed: bool = False
     dropped: bool = False
+    shard: int = 0
 
     @property
     def run(self) -> str:
@@ -135,6 +137,9 @@ class LeaseTable:
             for key in self._leases
             if key[0] == run and key[1] < token
         ]
+
+    def has_any(self, runs: Iterable[str]) -> bool:
+        return bool(self._newest) and not self._newest.keys().isdisjoint(runs)
 
     def start(self, leases: Sequence[Lease], now: float) -> list[bool]:
         """Which of the attempts may start now; their attempt timeouts begin."""

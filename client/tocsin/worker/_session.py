@@ -1,4 +1,4 @@
-"""The worker's side of the session with the leader: frames, credit, heartbeats, reports.
+"""The worker's side of the session with one shard's leader: frames, credit, heartbeats, reports.
 
 Runs on an event loop of its own, so that user code that blocks cannot starve heartbeats; everything
 here happens on that loop unless it says otherwise. It knows leases and slots, and no handlers:
@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import compress
-from typing import Protocol
+from operator import itemgetter
+from typing import TYPE_CHECKING, Protocol
 
 from tocsin import _convert
 from tocsin._platform.clock import boottime
@@ -28,10 +28,14 @@ from tocsin.errors import Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Terms
 from tocsin.worker._checkpoints import Checkpoints
-from tocsin.worker._connection import TICK, Connection
+from tocsin.worker._connection import HOME, TICK, Connection
 from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
+from tocsin.worker._sharing import Share
+
+if TYPE_CHECKING:
+    from tocsin.worker._shards import ShardSessions
 
 log = logging.getLogger("tocsin.worker")
 
@@ -51,6 +55,7 @@ REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the messag
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
 BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
 GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
+CROSSED_WITHIN = 0.25  # seconds that a run waits for a slot that has gone to another shard
 FEATURES = ("params", "fan-out")  # the optional parts of an assignment that it acts on
 
 Item = worker_pb2.Completions.Item
@@ -82,9 +87,10 @@ class Identity:
 
 
 class Session:
-    """All that one worker process holds, and the stream over which it speaks for it.
+    """All that one worker process holds from one shard, and the stream to that shard's leader.
 
     Args:
+        worker: all sessions of this process.
         start: begins attempts on assignments whose slots are free; the end of each must be told to
             `ended`. Called on the session's loop.
         clock: seconds on a clock that runs on while the process is stopped.
@@ -93,6 +99,8 @@ class Session:
 
     def __init__(
         self,
+        worker: ShardSessions,
+        shard: int,
         pool: Pool,
         identity: Identity,
         start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
@@ -102,7 +110,12 @@ class Session:
     ) -> None:
         self.table = LeaseTable()
         self.welcomes = 0  # how often a leader has taken this worker in
-        self._connection = Connection(pool, clock)
+        self.is_connected = False
+        self.share = Share()  # of the worker's free slots, if the cluster has shards
+        self._worker = worker
+        self._shard = shard
+        self._closed = False
+        self._connection = Connection(pool, clock, shard)
         self._identity = identity
         self._start = start
         self._lifetime = lifetime
@@ -124,7 +137,6 @@ class Session:
         self._drain_time: float | None = None  # when what still runs is stopped
         self._abort_time: float | None = None
         self._drained_since: float | None = None  # since when only reports are left
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._wake = asyncio.Event()
         self._awake = clock()  # when something here last ran
         self._awake_monotonic = time.monotonic()
@@ -141,37 +153,21 @@ class Session:
         unstarted = self._unconfirmed or self._waiting
         return bool(self._unacknowledged or unstarted or self._checkpoints.pending)
 
-    def drain(self, reason: str) -> None:
+    def drain(self, reason: str, until: float | None = None) -> None:
         """Takes nothing more; `run` returns when all has ended and been acknowledged.
 
         Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
         """
+        if until is not None:
+            self._drain_time = until if self._drain_time is None else min(until, self._drain_time)
         if self._drain_reason is None:
             self._drain_reason = reason
-            self.soon(self._release_waiting)
+            self._worker.soon(self._release_waiting)
 
     def abort(self) -> None:
         """As `drain`, and stops what is running; `run` returns within `ABORT_WITHIN` seconds."""
         self.drain("aborted")
-        self.soon(self._stop_all)
-
-    def soon(self, callback: Callable[..., object], *arguments: object) -> None:
-        """Has something done on the session's loop; nothing is done once that has ended."""
-        if self._loop is not None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(callback, *arguments)
-
-    def save(self, key: Key, data: bytes) -> concurrent.futures.Future[None]:
-        """Sends a checkpoint; the future is done when the leader has taken it in.
-
-        It fails with LeaseLost if the lease is over, or the session.
-        """
-        saved: concurrent.futures.Future[None] = concurrent.futures.Future()
-        if self._loop is None or self._loop.is_closed():
-            saved.set_exception(LeaseLost("the session has ended"))
-        else:
-            self.soon(self._save, key, data, saved)
-        return saved
+        self._worker.soon(self._stop_all)
 
     # On the session's loop
 
@@ -181,13 +177,15 @@ class Session:
         Raises:
             ApiError: the cluster refuses this worker; dialling again cannot help.
         """
-        self._loop = asyncio.get_running_loop()
         if self._drain_reason is not None:
             return
         deadlines = asyncio.create_task(self._watch_deadlines())
         try:
             await self._dial_until_done()
         finally:
+            self._closed = True
+            self._waiting.clear()
+            self._unconfirmed.clear()
             deadlines.cancel()
             await asyncio.gather(deadlines, return_exceptions=True)
             for attempt in self._running.values():  # nobody renews their leases any more
@@ -234,6 +232,57 @@ class Session:
             return False
         return True
 
+    # Sharing the worker with other shards
+
+    @property
+    def running_count(self) -> int:
+        return len(self._running)
+
+    def begin_sharing(self, pool: Pool) -> None:
+        """For home's session, once the cluster is known to have shards."""
+        self._connection.pin(pool)
+        if self.is_connected:
+            self._join()
+
+    def _join(self) -> None:
+        self.is_connected = True
+        if self._worker.sharing is not None:
+            self.share = self._worker.sharing.join(self._shard)
+            self._worker.balance()
+
+    def _leave(self) -> None:
+        self.is_connected = False
+        if self._worker.sharing is not None:
+            self._worker.sharing.leave(self._shard)
+            self._worker.balance()
+
+    def taken_slots(self, now: float) -> int:
+        """Assignments that a shard fails to confirm give up their slots, like unused credit."""
+        taken, unconfirmed = len(self._running) + len(self._waiting), self._unconfirmed
+        if not unconfirmed or now - unconfirmed[0][0].received < self.share.patience:
+            return taken + len(unconfirmed)
+        if self._worker.sharing is not None:
+            self._worker.sharing.overdue(self.share)
+        return taken
+
+    def credit_changed(self) -> None:
+        self._wake_if_due()
+
+    def start_if_waiting(self) -> None:
+        if self._waiting:
+            self._start_waiting()
+
+    def supersede(self, keys: Collection[Key]) -> None:
+        """Ends the leases for whose runs these are later tokens."""
+        if self.table.has_any(map(itemgetter(0), keys)):
+            for older in self.table.older(keys):
+                self._lose(older)
+
+    def _take_backlog(self, backlog: worker_pb2.Backlog) -> None:
+        if self._worker.sharing is not None:
+            self._worker.sharing.reported(self.share, self._clock(), backlog=backlog.ready)
+            self._worker.balance()
+
     # Streams
 
     async def _dial_until_done(self) -> None:
@@ -259,7 +308,11 @@ class Session:
         if isinstance(handshake, Failure):
             return handshake
         self._accept(hello, handshake.welcome, handshake.hello_sent)
-        return await self._serve(handshake.stream)
+        self._join()
+        try:
+            return await self._serve(handshake.stream)
+        finally:
+            self._leave()
 
     async def _serve(self, stream: SessionStream) -> Failure | None:
         tasks = [
@@ -267,13 +320,15 @@ class Session:
             asyncio.create_task(self._write(stream)),
             asyncio.create_task(self._connection.watch_silence(stream)),
         ]
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if self._is_done() or tasks[1] in done:  # after a failed write, acks may still be unread
-            await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
-        stream.cancel()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            if self._is_done() or tasks[1] in done:  # after a failed write, acks may be unread
+                await asyncio.wait(tasks[:1], timeout=GOODBYE_WITHIN)
+        finally:
+            stream.cancel()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
         for task in tasks:  # in this order: what the node said counts more than a failed write
             if task in done:
                 error = task.exception()
@@ -321,6 +376,7 @@ class Session:
             reads_groups=True,
             reads_columns=True,
             reads_confirmations=True,
+            reads_shards=True,
             features=FEATURES,
             forgotten_token=self._forgotten_token,
         )
@@ -358,6 +414,7 @@ class Session:
         for lease in hello.held:
             if _key(lease) not in kept:
                 self._lose(_key(lease))
+        self._worker.listed(self._shard, welcome.shards)
         self._start_confirmed()
 
     def _start_anew(self) -> None:
@@ -394,6 +451,9 @@ class Session:
             if frame.HasField("redirect"):
                 return self._connection.redirected(stream, frame)
             self._take(frame)
+            if self.share.silent:
+                self.share.silent = False
+                self._worker.balance()
 
     def _take(self, frame: worker_pb2.SessionResponse) -> None:
         kind = frame.WhichOneof("msg")
@@ -414,11 +474,15 @@ class Session:
             self._take_cancel(frame.cancel)
         elif kind == "drain":
             self._take_drain(frame.drain)
+        elif kind == "backlog":
+            self._take_backlog(frame.backlog)
+        elif kind == "shards":
+            self._worker.listed(self._shard, frame.shards)
         # A kind of frame that is newer than this library is no reason to give up the session.
 
     def _take_assignments(self, frame: worker_pb2.Assignments) -> None:
         now = self._clock()
-        self._assign_seq = frame.seq
+        self._assign_seq, before = frame.seq, len(self._unconfirmed)
         for item in frame.items:
             self._hold(Terms(item), [item.lease.run], [item.payload], now)
         for group in frame.groups:
@@ -426,6 +490,13 @@ class Session:
             runs = group.runs[: len(group.job_uids)]
             payloads = group.payloads[:] or [b""] * len(runs)
             self._hold(Terms(group.common, group), runs, payloads, now)
+        if self._worker.sharing is not None:
+            leases = [each[0] for each in self._unconfirmed[before:]]
+            for lease in leases:
+                lease.shard = self._shard
+            self._worker.supersede(self, [lease.key for lease in leases])
+            self._worker.sharing.assigned(self.share, len(leases), now)
+            self._worker.balance()
         if self._drain_reason is not None:
             self._release_waiting()
         self._wake_if_due()
@@ -472,7 +543,7 @@ class Session:
             self._running[key].stop(Cancelled(cancel.reason or "cancelled"))
         elif (lease := self.table.get(key)) is not None and self._withdraw(lease):
             self._report(lease, Item(lease=cancel.lease, cancelled=True))
-            self._wake_up()
+            self.wake_up()
 
     def _withdraw(self, lease: Lease) -> bool:
         """Removes an assignment that has not started, and returns whether there was one."""
@@ -511,16 +582,14 @@ class Session:
         self._wake_if_due()
 
     def _take_drain(self, drain: worker_pb2.Drain) -> None:
-        within = ""
+        within, until = "", None
         if drain.HasField("deadline"):
             seconds = _convert.seconds(drain.deadline)
-            within = f" within {seconds:g} s"
-            asked = self._clock() + seconds
-            self._drain_time = asked if self._drain_time is None else min(asked, self._drain_time)
+            within, until = f" within {seconds:g} s", self._clock() + seconds
         log.info("the cluster asked this worker to drain%s: %s", within, drain.reason)
         self._drain_sent = False  # the leader waits for an answer to each
-        self.drain(drain.reason)
-        self._wake_up()
+        self._worker.drain(drain.reason, until)
+        self.wake_up()
 
     # Writing
 
@@ -533,6 +602,7 @@ class Session:
                 await stream.write(frame)
                 continue
             if self._is_done():
+                self._worker.wake_up()  # the other sessions are done too
                 await stream.finish()
                 return None
             self._wake.clear()
@@ -660,12 +730,12 @@ class Session:
 
     # Checkpoints
 
-    def _save(self, key: Key, data: bytes, saved: concurrent.futures.Future[None]) -> None:
-        if key not in self._running or key in self._lost:
+    def save(self, key: Key, data: bytes, saved: concurrent.futures.Future[None]) -> None:
+        if key not in self._running or key in self._lost or self._closed:
             saved.set_exception(LeaseLost("the lease has ended"))
             return
         self._checkpoints.add(key, data, saved)
-        self._wake_up()
+        self.wake_up()
 
     def _take_checkpoint_acks(self, frame: worker_pb2.CheckpointAcks) -> None:
         self._checkpoints.reject(frame)
@@ -678,7 +748,7 @@ class Session:
                 self._lose(key)
             else:
                 self._checkpoints.acknowledge(key, frame.seq)
-        self._wake_up()
+        self.wake_up()
 
     # Credit
 
@@ -694,6 +764,8 @@ class Session:
         if self._credit is not None:
             if credit[1] != self._credit[1]:
                 return float("-inf")  # it acknowledges assignments, which cannot start until then
+            if credit[0] < self._credit[0] and self._worker.sharing is not None:
+                return float("-inf")  # another shard has been given these slots
             if 0 <= (credit[0] - self._credit[0]) * 4 < max(1, credit[0]):
                 return self._credit_sent + COALESCE_LITTLE
         return self._credit_sent + COALESCE
@@ -707,7 +779,8 @@ class Session:
         nameable = HELD_MAX - taken - len(self._unacknowledged)
         # A leader that is behind with reports would have to hear of each in heartbeats as well.
         tellable = REPORTS_WAITING_MAX - len(self._unsent)
-        free = max(0, min(self._identity.slots - taken, nameable, tellable))
+        room = self._identity.slots - taken if self._worker.sharing is None else self.share.credit
+        free = max(0, min(room, nameable, tellable))
         self._look_what_began()
         unbegun = len(self._unbegun) + len(self._waiting) + len(self._unconfirmed)
         return self._pace.free(free, unbegun), self._assign_seq
@@ -739,7 +812,7 @@ class Session:
 
     def _heartbeat_at_once(self) -> None:
         self._heartbeat_sent = float("-inf")
-        self._wake_up()
+        self.wake_up()
 
     def _tell_of_stall(self, now: float) -> None:
         """Says for how long nothing here ran, and what of it the machine slept."""
@@ -750,6 +823,8 @@ class Session:
             else "this process was stopped or starved of CPU"
         )
         held = len(self.table)
+        if not held and self._shard != HOME:
+            return
         log.warning(
             "the worker stalled for %.1f s: %s. %s",
             now - self._awake,
@@ -774,6 +849,9 @@ class Session:
 
     def _start_waiting(self) -> None:
         now, free = self._clock(), self._identity.slots - len(self._running)
+        if self._worker.sharing is not None:
+            free = self._identity.slots - self._worker.running_count()
+            self._release_crossed(now)
         if self._lifetime is not None:
             free = min(free, self._lifetime.starts_left)
         started: list[Assigned] = []
@@ -802,14 +880,23 @@ class Session:
     def _recycle(self, reason: str | None) -> None:
         if reason is not None and self._drain_reason is None:
             log.info("draining: the worker %s", reason)
-            self.drain(reason)
+            self._worker.drain(reason)
 
     def _release_waiting(self) -> None:
         self._waiting.extend(self._unconfirmed)
         self._unconfirmed.clear()
         while self._waiting:
             self._release(self._waiting.popleft()[0])
-        self._wake_up()
+        self.wake_up()
+
+    def _release_crossed(self, now: float) -> None:
+        """Returns confirmed runs that have found no slot, because their credit was withdrawn."""
+        waiting = self._waiting
+        while waiting and now - waiting[0][0].received > CROSSED_WITHIN:
+            lease = waiting.popleft()[0]
+            if not lease.dropped:
+                self._report(lease, Item(lease=wire_lease(lease), released=True, withdrawn=True))
+                self.wake_up()
 
     def _release(self, lease: Lease) -> None:
         self._report(lease, Item(lease=wire_lease(lease), released=True))
@@ -842,6 +929,8 @@ class Session:
             else:
                 log.warning("%s: the lease with token %d was not renewed", *lease.key)
                 attempt.stop(LeaseLost("the lease was not renewed in time"))
+        if self._worker.sharing is not None:
+            self._release_crossed(now)
         while self._waiting and now - self._waiting[0][0].received > START_WITHIN:
             self._release(self._waiting.popleft()[0])
 
@@ -849,14 +938,15 @@ class Session:
         """Stops what a drain has given no more time to."""
         late = self._drain_time is not None and self._clock() >= self._drain_time
         if late and self._abort_time is None:
-            log.info("the drain deadline has passed; stopping running attempts")
+            if self._running or self._shard == HOME:
+                log.info("the drain deadline has passed; stopping running attempts")
             self._stop_all()
 
     def _stop_all(self) -> None:
         self._abort_time = self._clock() + ABORT_WITHIN
         for attempt in list(self._running.values()):
             attempt.stop(Draining("the worker is shutting down immediately"))
-        self._wake_up()
+        self.wake_up()
 
     # Clocks
 
@@ -870,6 +960,11 @@ class Session:
             await asyncio.sleep(min(TICK, max(0.001, left)))
 
     def _is_done(self) -> bool:
+        return self._drain_reason is not None and self._worker.is_drained()
+
+    def is_drained(self) -> bool:
+        if self._closed:
+            return True
         if self._abort_time is not None and self._clock() >= self._abort_time:
             return True
         if self._drain_reason is None or self._running or self._waiting or self._unconfirmed:
@@ -885,9 +980,9 @@ class Session:
         Each look costs a turn of the loop, and many runs begin and end between two frames.
         """
         if self._drain_reason is not None or self._next_due() < self._looks_at:
-            self._wake_up()
+            self.wake_up()
 
-    def _wake_up(self) -> None:
+    def wake_up(self) -> None:
         self._wake.set()
 
     async def _woken(self, within: float) -> None:

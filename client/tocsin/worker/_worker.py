@@ -50,7 +50,8 @@ from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._secrets import Secrets
-from tocsin.worker._session import Ended, Identity, Session
+from tocsin.worker._session import Ended, Identity
+from tocsin.worker._shards import ShardSessions
 from tocsin.worker._threads import ThreadRunner
 
 __all__ = ["Retry", "Worker"]
@@ -147,7 +148,7 @@ class Worker(Application):
         for label in self.labels.items():
             _check_encodable("labels", "=".join(label))
         self._handlers: dict[str, Handler] = {}
-        self._session: Session | None = None
+        self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._begun: Handover[list[Attempt]] | None = None  # to the loop where async handlers run
         self._host: Host | None = None
@@ -394,7 +395,7 @@ class Worker(Application):
         *,
         setting: Setting | None = None,
         logs: Uploader | None = None,
-    ) -> Session:
+    ) -> ShardSessions:
         """A session that the caller runs; async handlers run on the calling loop."""
         if self._session is not None:
             raise RuntimeError("this worker is already running")
@@ -416,7 +417,8 @@ class Worker(Application):
         self._loop = asyncio.get_running_loop()
         self._setting = setting or Setting(clock=self._clock)
         clock = self._setting.clock
-        session = Session(pool(), self._identity(), self._start, clock=clock, lifetime=lifetime)
+        identity = self._identity()
+        session = ShardSessions(pool(), identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
         # To hand over lists costs a run less than to hand over each for itself.
         ends: Handover[list[Ended]] = Handover(
@@ -478,7 +480,7 @@ class Worker(Application):
             sdk=f"tocsin-python/{importlib.metadata.version('tocsin')}",
         )
 
-    def _session_main(self, session: Session, finished: asyncio.Future[None]) -> None:
+    def _session_main(self, session: ShardSessions, finished: asyncio.Future[None]) -> None:
         """The session's thread: serves, then hands the outcome to the caller's loop."""
         error: BaseException | None = None
         try:
@@ -552,7 +554,7 @@ def _seldom_collecting() -> Iterator[None]:
         gc.set_threshold(*before)
 
 
-async def _quietly(session: Session) -> None:
+async def _quietly(session: ShardSessions) -> None:
     quiet_poller(asyncio.get_running_loop())
     await session.run()
 

@@ -238,6 +238,7 @@ class Release(Command, frozen=True, tag=12):
     run: str
     token: int
     reason: str
+    withdrawn: Annotated[bool, Since(6)] = False  # its slot went to another shard; it never counts
 
 
 class Expire(Command, frozen=True, tag=13):
@@ -785,6 +786,12 @@ class SetShards(ShardCommand, frozen=True, tag=133):
     shards: tuple[Shard, ...]
 
 
+class RecordOldWorkers(ShardCommand, frozen=True, tag=180):
+    """Notes at home that workers which do not know shards serve these queues."""
+
+    queues: tuple[str, ...]
+
+
 class CopyRows(ShardCommand, frozen=True, tag=185):
     """Changes a shard's copy of home's shared state. The numbers are those of `Copied`."""
 
@@ -899,6 +906,7 @@ AnyCommand = (
     | CloseQueue
     | OpenQueue
     | SetShards
+    | RecordOldWorkers
     | CopyRows
     | CopyChecked
 )

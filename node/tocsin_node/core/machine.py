@@ -71,6 +71,7 @@ from tocsin_node.core.command import (
     RaiseAlert,
     RaiseOverdue,
     RecordAction,
+    RecordOldWorkers,
     Release,
     ReleaseRuns,
     RemoveHost,
@@ -115,6 +116,7 @@ from tocsin_node.core.rules import (
     needs,
     notifications,
     occurrences,
+    old_workers,
     overdue,
     ownership,
     parents,
@@ -317,6 +319,7 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     CloseQueue: anchors.close_queue,
     OpenQueue: anchors.open_queue,
     SetShards: shards.set_shards,
+    RecordOldWorkers: old_workers.record_old_workers,
     CopyRows: copies.copy_rows,
     CopyChecked: copies.copy_checked,
 }

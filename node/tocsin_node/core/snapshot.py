@@ -689,6 +689,10 @@ def _load_sharding(state: State, record: Shard | Placement | Ownership | Anchor)
     state.sharding.put(record)
 
 
+def _load_old_worker(state: State, row: tuple[str, int]) -> None:
+    state.sharding.old_workers[row[0]] = row[1]
+
+
 def _load_copied(state: State, copied: Copied) -> None:
     state.sharding.copied = copied
 
@@ -863,6 +867,12 @@ _TABLES = (
     _Table("directory", Placement, lambda state: state.sharding.directory.values(), _load_sharding),
     _Table("ownership", Ownership, lambda state: state.sharding.ownership.values(), _load_sharding),
     _Table("anchors", Anchor, lambda state: state.sharding.anchors.values(), _load_sharding),
+    _Table(
+        "old_workers",
+        tuple[str, int],
+        lambda state: state.sharding.old_workers.items(),
+        _load_old_worker,
+    ),
     _Table(
         "copied",
         Copied,

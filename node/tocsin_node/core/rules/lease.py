@@ -243,6 +243,22 @@ def after_failure(
     )
 
 
+def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
+    """As `release`, for a slot that went to another shard. It leaves no attempt in the record."""
+    if run.cancel_requested:
+        return release(state, run, index=index, reason=reason)
+    used = run.attempt_count - 1
+    return changed(
+        run,
+        lease=None,
+        revision=index,
+        state=RunState.RETRY_WAIT if used else RunState.PENDING,
+        attempt_count=used,
+        ready_time_ms=state.time_ms,
+        reason=reason,
+    )
+
+
 def release(state: State, run: Run, *, index: int, reason: str) -> Run:
     """The run after an assignment was given back unstarted: ready again, the attempt not used.
 

@@ -250,7 +250,8 @@ def release(state: State, command: Release) -> Result:
         return checks.no_run(command.run)
     if run.lease is None or run.lease.token != command.token:
         return checks.fenced(run)
-    run = leases.release(state, run, index=state.index, reason=command.reason)
+    end = leases.withdraw if command.withdrawn else leases.release
+    run = end(state, run, index=state.index, reason=command.reason)
     settle(state, run)
     return Applied(run)
 

@@ -153,8 +153,13 @@ class Dispatcher(LeaderLoop):
             placement.recheck_all()  # a lease may have ended before its holder was known
         await time_slice.run(placement.update())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
+            backlogs = self.sessions.backlogs
+            if backlogs.is_used:
+                backlogs.note(placement.ready.candidates)
             if batches := placement.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
+            if backlogs.is_used:
+                backlogs.report(placement.ready)
             if placement.has_work():
                 await time_slice.pause()
                 return

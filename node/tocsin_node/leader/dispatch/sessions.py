@@ -16,6 +16,7 @@ from typing import Protocol
 
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.leader.dispatch import features
+from tocsin_node.leader.dispatch.backlogs import Backlogs
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.leases import Leases
@@ -43,6 +44,9 @@ class WorkerStream(Protocol):
     def drain(self, reason: str, deadline_ms: int | None) -> None:
         """Asks the worker to take nothing more, to finish, perhaps within a time, and to leave."""
 
+    def report_backlog(self, *, ready: bool) -> None:
+        """Tells a worker that also serves other shards whether runs wait for it here."""
+
     def backlog_bytes(self) -> int:
         """Payload bytes that wait to be sent."""
 
@@ -67,6 +71,8 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
+    reads_shards: bool = False  # otherwise it serves only the shard that it is connected to
+    has_backlog: bool = False  # as last reported to its worker
     last_heartbeat_time_ms: int = 0
     draining: bool = False
     drain_deadline_ms: int | None = None  # as the worker said it; None: it finishes all that it has
@@ -148,6 +154,7 @@ class Sessions:
         watchers: set when a session starts, ends or begins to drain.
         by_host: the sessions that have a host name, by queue and host.
         on_hosts: called when `by_host` or the roster has changed.
+        on_old_worker: called with each new session whose worker does not know shards.
     """
 
     def __init__(
@@ -160,6 +167,8 @@ class Sessions:
         self.watchers: set[asyncio.Event] = set()
         self.by_host: dict[tuple[str, str], dict[Session, None]] = {}
         self.on_hosts: Callable[[], None] = lambda: None
+        self.on_old_worker: Callable[[Session], None] = lambda session: None
+        self.backlogs = Backlogs(wake)
         self._sessions: dict[str, Session] = {}  # by instance id
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
         self._fleets: dict[Offer, _Fleet] = {}  # of the offers that have sessions
@@ -183,6 +192,7 @@ class Sessions:
             session.stream.redirect()
         self._ready = ready
         self.by_host.clear()
+        self.backlogs.clear()
         for table in (self._sessions, self._offers, self._fleets, self._asked_to_drain):
             table.clear()
 
@@ -206,6 +216,8 @@ class Sessions:
             self._holders.forward_cancel(run, session.stream.cancel, again=True)
         if (asked := self._asked_to_drain.get(session.instance_id)) is not None:
             session.stream.drain(*asked)
+        if not session.reads_shards:
+            self.on_old_worker(session)
         self._notify_watchers()
         self._wake()
 
@@ -217,6 +229,7 @@ class Sessions:
         fleet = self._fleets[offer]
         del self._sessions[session.instance_id], fleet.ranks[session]
         fleet.changed.discard(session)
+        self.backlogs.forget(session, offer)
         for queue in session.queues if session.host else ():
             del self.by_host[queue, session.host][session]
             if not self.by_host[queue, session.host]:
@@ -259,6 +272,8 @@ class Sessions:
         """Must be called when a session's load changes or it may have gained room."""
         if (offer := session.offer) is not None:
             self._fleets[offer].changed.add(session)
+            if session.has_backlog and session.free() > 0:
+                self.backlogs.check(session)
             if session.free() > 0 and (offer.item_ids or offer.notified):
                 self._ready.candidates[offer] = None
                 self._wake()

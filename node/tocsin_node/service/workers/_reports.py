@@ -66,7 +66,7 @@ def _check_runs(runs: Sequence[str], field: str) -> None:
 
 
 def commands_of(
-    frame: worker_pb2.Completions, *, result_bytes_max: int
+    frame: worker_pb2.Completions, *, result_bytes_max: int, is_sharded: bool = False
 ) -> list[Complete | Release | Successes]:
     """What the reports of a frame stand for, in their order.
 
@@ -88,7 +88,7 @@ def commands_of(
             tokens = [item.lease.fencing_token for item in items]
             commands += _successes(runs, tokens, [item.result for item in items], result_bytes_max)
         else:
-            commands += map(_command_of, neighbours)
+            commands += [_command_of(item, is_sharded=is_sharded) for item in neighbours]
     listed = frame.successes
     if runs := listed.runs[:]:
         commands += _successes(runs, listed.fencing_tokens[:], listed.results[:], result_bytes_max)
@@ -151,7 +151,7 @@ def _successes(
         yield Successes(runs[start:], tokens[start:], results[start:])
 
 
-def _command_of(item: worker_pb2.Completions.Item) -> Complete | Release:
+def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Complete | Release:
     """The command for a report that is not part of a group.
 
     Raises:
@@ -177,6 +177,8 @@ def _command_of(item: worker_pb2.Completions.Item) -> Complete | Release:
         )
     if kind == "cancelled":
         return Complete(run, token, AttemptOutcome.CANCELLED, details=details)
+    if kind == "released" and item.withdrawn and is_sharded:
+        return Release(run, token, "the worker had offered the slot to another shard", True)
     if kind == "released":
         return Release(run, token, "the worker released the run before starting it")
     raise refuse_field("completions.items.outcome", None, "result, error, cancelled or released")

@@ -28,6 +28,7 @@ from tocsin_node.core.command import Command, Release
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
+from tocsin_node.core.sharding import Shard, ShardState
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
 from tocsin_node.runtime.tasks import spawn
@@ -90,6 +91,7 @@ class SessionStream:
         self._session: Session | None = None
         self._reads_groups = self._reads_columns = False  # the worker, as its Hello says
         self._reads_confirmations = False
+        self._shards: dict[int, Shard] = {}  # as last sent
         self._handler = asyncio.current_task()
         self._outgoing: deque[tuple[_Frame, int]] = deque()  # with the payload bytes in each
         self._backlog_bytes = 0
@@ -244,12 +246,28 @@ class SessionStream:
         """
         if self._ended or self._session is None or not self._reads:
             return
+        if self._service.replica.state.sharding.shards != self._shards:
+            self._follow_shards(self._session)
         self._silent_pulses += 1
         if self._silent_pulses >= SILENT_PULSES_MAX:
             log.info("worker %s is not responding; closing its session", self._name())
             self._end()
         elif self._silent_pulses >= QUIET_PULSES_MAX:
             self._session.quiet = True
+
+    def _follow_shards(self, session: Session, *, send: bool = True) -> None:
+        """Sends the list of shards, and from the first one on reports the backlog."""
+        is_first, self._shards = not self._shards, dict(self._service.replica.state.sharding.shards)
+        if session.reads_shards and self._shards:
+            if send:
+                self._send(_Frame(shards=self._shard_list()))
+            if is_first:
+                self._service.dispatcher.sessions.backlogs.follow(session)
+
+    def _shard_list(self) -> worker_pb2.Shards:
+        sharding = self._service.replica.state.sharding
+        removed = [each.id for each in sharding.shards.values() if each.state is ShardState.REMOVED]
+        return worker_pb2.Shards(active=[each.id for each in sharding.active()], removed=removed)
 
     def _hear(self) -> None:
         self._silent_pulses = 0
@@ -280,6 +298,9 @@ class SessionStream:
 
     def drain(self, reason: str, deadline_ms: int | None) -> None:
         self._send(_Frame(drain=drain_frame(reason, deadline_ms)))
+
+    def report_backlog(self, *, ready: bool) -> None:
+        self._send(_Frame(backlog=worker_pb2.Backlog(ready=ready)))
 
     def backlog_bytes(self) -> int:
         return self._backlog_bytes
@@ -359,6 +380,7 @@ class SessionStream:
         self._send(_Frame(welcome=self._welcome(hello, spoken_for)))
         self._session = session
         service.dispatcher.sessions.attach(session)
+        self._follow_shards(session, send=False)
         return self._undelivered(hello)
 
     def _undelivered(self, hello: worker_pb2.Hello) -> list[Release]:
@@ -385,7 +407,11 @@ class SessionStream:
             incarnation=replica.state.incarnation,
             reads_groups=True,
             sends_confirmations=hello.reads_confirmations,
+            shard=replica.config.shard_id,
+            relayed=hello.reads_shards and self._context.forwarded,
         )
+        if hello.reads_shards and replica.state.sharding.is_sharded:
+            welcome.shards.CopyFrom(self._shard_list())
         leases = replica.config.leases
         heartbeat_ms = leases.default_ms // leases.heartbeats_per_lease
         heartbeat_ms = max(HEARTBEAT_MS_MIN, min(heartbeat_ms, HEARTBEAT_MS_MAX))
@@ -449,7 +475,11 @@ class SessionStream:
 
     def _commands_of(self, completions: worker_pb2.Completions) -> Sequence[Command | Group]:
         replica = self._service.replica
-        reports = commands_of(completions, result_bytes_max=replica.config.limits.result_bytes)
+        reports = commands_of(
+            completions,
+            result_bytes_max=replica.config.limits.result_bytes,
+            is_sharded=replica.state.sharding.is_sharded,
+        )
         reports = [for_schema(report, replica.state.schema) for report in reports]
         return ownership.screened(replica.state, self._context.caller, reports)
 

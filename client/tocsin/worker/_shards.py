@@ -1,0 +1,257 @@
+"""The sessions of one worker process: one with each shard, sharing the worker's slots.
+
+The session with home always exists, and is the only one in a cluster without shards. Each session
+keeps its own leases, tokens and reports. They share the slots, the drain and the list of shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import logging
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+from tocsin._transport.channel import Pool
+from tocsin.errors import ApiError, LeaseLost
+from tocsin.v1 import worker_pb2
+from tocsin.worker._assigned import Assigned
+from tocsin.worker._connection import HOME, TICK
+from tocsin.worker._lease import Key, Lease
+from tocsin.worker._recycling import Lifetime
+from tocsin.worker._session import GOODBYE_WITHIN, Attempt, Ended, Identity, Session
+from tocsin.worker._sharing import Sharing
+
+log = logging.getLogger("tocsin.worker")
+
+ASK_AFTER = 1.0  # seconds without a first session, before each request for the list of shards
+SESSIONS_MAX = 64  # twice the shards that a cluster can have
+
+
+class ShardSessions:
+    """Opens and closes the sessions. The arguments are those of `Session`.
+
+    Attributes:
+        sharing: None until the cluster is known to have shards.
+    """
+
+    def __init__(
+        self,
+        pool: Pool,
+        identity: Identity,
+        start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
+        *,
+        clock: Callable[[], float],
+        lifetime: Lifetime | None = None,
+    ) -> None:
+        self.sharing: Sharing | None = None
+        self.home = Session(self, HOME, pool, identity, start, clock=clock, lifetime=lifetime)
+        self._pool = pool
+        self._identity = identity
+        self._start = start
+        self._clock = clock
+        self._lifetime = lifetime
+        self._sessions = {HOME: self.home}  # a closed one stays until its handlers have ended
+        self._tasks: dict[int, asyncio.Task[None]] = {}  # of the open sessions, except home's
+        self._active: set[int] = set()
+        self._removed: set[int] = set()
+        self._known_at_home: set[int] = set()
+        self._drain_reason: str | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_time = 0.0
+        self._is_over = False
+
+    # From any thread
+
+    @property
+    def welcomes(self) -> int:
+        """How often a leader has accepted this worker."""
+        return sum(session.welcomes for session in self._all())
+
+    def running(self) -> list[str]:
+        """Names of the runs whose handlers are being executed, or are about to be."""
+        return [run for session in self._all() for run in session.running()]
+
+    def pending(self) -> bool:
+        """Whether something is in progress that needs no handler, such as a report."""
+        return any(session.pending() for session in self._all())
+
+    def drain(self, reason: str, until: float | None = None) -> None:
+        """Takes no more runs from any shard. Attempts that still run at `until` are stopped."""
+        self._drain_reason = self._drain_reason or reason
+        for session in self._all():
+            session.drain(reason, until)
+
+    def abort(self) -> None:
+        """As `drain`, and stops the running attempts."""
+        self.drain("aborted")
+        for session in self._all():
+            session.abort()
+
+    def soon(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Calls a function on the sessions' loop, unless that has ended."""
+        if self._loop is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(callback, *arguments)
+
+    def save(self, lease: Lease, data: bytes) -> concurrent.futures.Future[None]:
+        """Sends a checkpoint. The future is done when it is stored, or fails with LeaseLost."""
+        saved: concurrent.futures.Future[None] = concurrent.futures.Future()
+        session = self._sessions.get(lease.shard)
+        if session is None or self._loop is None or self._loop.is_closed():
+            saved.set_exception(LeaseLost("the session has ended"))
+        else:
+            self.soon(session.save, lease.key, data, saved)
+        return saved
+
+    def _all(self) -> list[Session]:
+        return list(self._sessions.values())
+
+    # On the sessions' loop
+
+    async def run(self) -> None:
+        """Serves until the worker is drained.
+
+        Raises:
+            ApiError: home rejects this worker, so retrying cannot help.
+        """
+        self._loop = asyncio.get_running_loop()
+        asking = asyncio.create_task(self._ask_for_shards())
+        try:
+            await self.home.run()
+            if self._tasks:
+                await asyncio.wait(self._tasks.values(), timeout=GOODBYE_WITHIN)
+        finally:
+            self._is_over = True
+            tasks = [asking, *self._tasks.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._pool.close()
+
+    def ended(self, ends: Sequence[Ended]) -> None:
+        """Frees the slots of attempts that have ended, and reports each to its shard."""
+        if self.sharing is None:
+            self.home.ended(ends)
+            return
+        by_shard: defaultdict[int, list[Ended]] = defaultdict(list)
+        for end in ends:
+            by_shard[end[0].shard].append(end)
+        for shard, own in by_shard.items():
+            self._sessions[shard].ended(own)
+        for session in self._sessions.values():
+            session.start_if_waiting()
+        self.balance()
+
+    # What a session needs to know of the others
+
+    def running_count(self) -> int:
+        return sum(session.running_count for session in self._sessions.values())
+
+    def is_drained(self) -> bool:
+        """Sessions end together, so that any shard can still shorten a drain."""
+        drained = [session.is_drained() for session in self._sessions.values()]
+        return all(drained)
+
+    def wake_up(self) -> None:
+        for session in self._sessions.values():
+            session.wake_up()
+
+    def supersede(self, source: Session, keys: Collection[Key]) -> None:
+        """Ends older leases on these runs, which another shard granted before a move."""
+        for session in self._sessions.values():
+            if session is not source:
+                session.supersede(keys)
+
+    def balance(self) -> None:
+        """Divides the free slots again."""
+        if self.sharing is None or self._is_over:
+            return
+        now, sessions = self._clock(), self._sessions.values()
+        before = [session.share.credit for session in sessions]
+        taken = sum(session.taken_slots(now) for session in sessions)
+        self.sharing.balance(self._identity.slots - taken, now)
+        for session, credit in zip(sessions, before, strict=True):
+            if session.share.credit != credit:
+                session.credit_changed()
+        due = min(self.sharing.next_time, now + TICK)
+        if self._timer is None or due < self._timer_time:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = asyncio.get_running_loop().call_later(due - now, self._tick)
+            self._timer_time = due
+
+    def _tick(self) -> None:
+        self._timer = None
+        self._follow_list()
+        self.balance()
+
+    # The list of shards
+
+    def listed(self, source: int, shards: worker_pb2.Shards) -> None:
+        """Follows a shard's list. Only home's is certain to be current, also after a restore."""
+        if source == HOME:
+            self._known_at_home = set(shards.active)
+            self._removed.clear()
+        self._removed.update(shards.removed)
+        self._learn(shards.active)
+
+    def _learn(self, active: Iterable[int]) -> None:
+        self._active = (self._active | set(active)) - self._removed - {HOME}
+        if self.sharing is None and self._active:
+            self.sharing = Sharing(zlib.crc32(self._identity.instance_id.encode()))
+            self.home.begin_sharing(self._pool.for_shard(HOME))
+        self._follow_list()
+        self.balance()
+
+    def _follow_list(self) -> None:
+        if self._is_over:
+            return
+        for shard, session in list(self._sessions.items()):
+            if shard == HOME:
+                continue
+            if self.home.is_connected and not (
+                session.is_connected or shard in self._known_at_home
+            ):
+                self._active.discard(shard)
+            task = self._tasks.get(shard)
+            if task is None:
+                if not session.running_count:
+                    del self._sessions[shard]
+            elif shard not in self._active and not task.cancelling():
+                log.info("shard %d was removed; closing its session", shard)
+                task.cancel()
+        for shard in sorted(self._active - self._sessions.keys()):
+            if self._drain_reason is None and len(self._sessions) < SESSIONS_MAX:
+                self._open(shard)
+
+    def _open(self, shard: int) -> None:
+        pool, clock, lifetime = self._pool.for_shard(shard), self._clock, self._lifetime
+        session = Session(
+            self, shard, pool, self._identity, self._start, clock=clock, lifetime=lifetime
+        )
+        self._sessions[shard] = session
+        if self._drain_reason is not None:  # another thread has just begun the drain
+            session.drain(self._drain_reason)
+
+        def closed(task: asyncio.Task[None]) -> None:
+            del self._tasks[shard]
+            if not task.cancelled() and (error := task.exception()) is not None:
+                log.error("the session with shard %d failed", shard, exc_info=error)
+
+        self._tasks[shard] = asyncio.create_task(session.run())
+        self._tasks[shard].add_done_callback(closed)
+
+    async def _ask_for_shards(self) -> None:
+        """Lets a worker start while home is down, if it can reach another shard."""
+        while True:
+            await asyncio.sleep(ASK_AFTER)
+            if self.welcomes:
+                return
+            with contextlib.suppress(ApiError):
+                shards = (await self._pool.directory()).shards
+                if not self.welcomes:
+                    self._learn(shard.id for shard in shards)

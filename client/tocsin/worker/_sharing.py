@@ -1,0 +1,166 @@
+"""Divides a worker's free slots among shards, as credit. Pure: the time is an argument.
+
+While no shard has a backlog, the credit is spread evenly, so that a new run starts at once. Shards
+with a backlog take turns. A turn gets all slots that become free for a moment, which keeps frames
+as large as they are with one shard.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from dataclasses import dataclass
+
+# All in seconds.
+TURN = 0.025  # for which newly freed slots go to the same shard
+GRACE = 0.05  # of backlog before idle credit is withdrawn; other shards' runs may be on their way
+PATIENCE = 0.5  # for which a shard with a backlog may leave its credit unused
+PATIENCE_MAX = 4.0  # for a shard whose assignments keep arriving after that
+UNEVEN_MAX = 0.25  # for which idle credit may be spread unevenly
+
+
+@dataclass(slots=True, eq=False)
+class Share:
+    """One shard's part of the free slots.
+
+    Attributes:
+        credit: how many more runs it may assign.
+        backlog_since: when it reported ready runs for this worker. None if it has none.
+        late: it left its credit unused and has assigned nothing since. It gets one slot at a time.
+        silent: it has not been heard from since it was late. It gets nothing.
+    """
+
+    credit: int = 0
+    backlog_since: float | None = None
+    turn: int = 0  # the lowest is next
+    offered: float = 0.0  # when the wait for its credit to be used began
+    used: bool = False  # since then
+    patience: float = PATIENCE
+    late: bool = False
+    silent: bool = False
+
+
+class Sharing:
+    """The shares of the shards to which a worker is connected. Call `balance` after any change.
+
+    Args:
+        seed: chooses where slots rest that cannot be divided evenly, so that workers differ.
+
+    Attributes:
+        next_time: when to call `balance` again, even if nothing changes.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self.shares: dict[int, Share] = {}
+        self.next_time = math.inf
+        self._seed = seed
+        self._turns = itertools.count(1)
+        self._uneven_since: float | None = None
+
+    def join(self, shard: int) -> Share:
+        share = self.shares[shard] = Share()
+        return share
+
+    def leave(self, shard: int) -> None:
+        if (share := self.shares.pop(shard, None)) is not None:
+            share.credit = 0
+
+    def reported(self, share: Share, now: float, *, backlog: bool) -> None:
+        if not backlog:
+            share.backlog_since, share.late = None, False
+        elif share.backlog_since is None:
+            share.backlog_since = share.offered = now
+            share.used = share.late = False
+
+    def assigned(self, share: Share, count: int, now: float) -> None:
+        """Counts assignments, which exceed the credit if they crossed its withdrawal."""
+        if share.late and not share.credit:
+            share.patience = min(1.5 * share.patience, PATIENCE_MAX)
+        elif share.credit and (share.backlog_since is None or now - share.offered < PATIENCE):
+            share.patience = PATIENCE
+        if share.credit:
+            share.turn = next(self._turns)
+        share.credit = max(0, share.credit - count)
+        share.used, share.late = True, False
+
+    def overdue(self, share: Share) -> None:
+        """Withdraws the credit of a shard that may be frozen."""
+        share.credit, share.turn = 0, next(self._turns)
+        share.late = share.silent = True
+
+    def balance(self, free: int, now: float) -> None:
+        """Moves credit. Afterwards its sum is at most `free`."""
+        self.next_time = math.inf
+        busy: list[Share] = []
+        idle: list[Share] = []
+        since = math.inf
+        for share in self.shares.values():
+            if share.backlog_since is not None and share.credit:
+                self._expire(share, now)
+            if share.silent:
+                continue
+            if share.backlog_since is None:
+                idle.append(share)
+            else:
+                busy.append(share)
+                since = min(since, share.backlog_since)
+        if busy and self._has_come(since + GRACE, now):
+            for share in idle:
+                share.credit = 0
+        spare = max(0, free) - sum(share.credit for share in self.shares.values())
+        if spare < 0:
+            for share in idle + sorted(busy, key=lambda each: -each.turn):
+                taken = min(share.credit, -spare)
+                share.credit -= taken
+                spare += taken
+        if busy:
+            self._uneven_since = None
+            self._take_turns(busy, spare, now)
+        elif idle:
+            self._spread(idle, max(0, free), spare, now)
+
+    def _has_come(self, time: float, now: float) -> bool:
+        if time > now:
+            self.next_time = min(self.next_time, time)
+        return time <= now
+
+    def _expire(self, share: Share, now: float) -> None:
+        if self._has_come(share.offered + share.patience, now):
+            if share.used:
+                share.credit = 0
+            else:
+                self.overdue(share)
+
+    def _take_turns(self, busy: list[Share], spare: int, now: float) -> None:
+        def order(share: Share) -> tuple[bool, bool, int]:
+            is_its_turn = share.credit and not share.used and now - share.offered < TURN
+            return not is_its_turn, share.credit > 0, share.turn
+
+        for share in sorted(busy, key=order) if spare else ():
+            if not share.credit:
+                share.offered, share.used = now, False
+                self._has_come(now + share.patience, now)
+            given = 1 - share.credit if share.late else spare
+            share.credit += given
+            spare -= given
+            if not spare:
+                return
+
+    def _spread(self, idle: list[Share], free: int, spare: int, now: float) -> None:
+        even, extra = divmod(free, len(idle))
+        targets = [even + ((at + self._seed) % len(idle) < extra) for at in range(len(idle))]
+        is_uneven = False
+        for share, target in zip(idle, targets, strict=True):
+            given = max(0, min(spare, target - share.credit))
+            share.credit += given
+            spare -= given
+            is_uneven |= 2 * share.credit < target
+        if not is_uneven:
+            self._uneven_since = None
+            return
+        if self._uneven_since is None:
+            self._uneven_since = now
+        if self._has_come(self._uneven_since + UNEVEN_MAX, now):
+            self._uneven_since = None
+            for share, target in zip(idle, targets, strict=True):
+                share.credit = target

@@ -1,0 +1,45 @@
+"""Home's record of the queues served by workers that do not know shards, and so serve only home."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+
+from tocsin_node.core.command import RecordOldWorkers
+from tocsin_node.core.model import DAY_MS
+from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.store.state import State
+
+RENEW_MS = DAY_MS  # a queue that is served all the time costs one entry in this period
+KEPT_MS = 30 * DAY_MS + RENEW_MS
+QUEUES_MAX = 10_000  # further queues are not recorded until others have expired
+BATCH_MAX = 200  # queues in one command
+
+
+def old_worker_queues(state: State) -> set[str]:
+    """The queues that such workers served in the last 30 days, or at most a day before that."""
+    since_ms = state.time_ms - KEPT_MS
+    return {queue for queue, at_ms in state.sharding.old_workers.items() if at_ms > since_ms}
+
+
+def unrecorded(state: State, queues: Iterable[str], now_ms: int) -> list[str]:
+    """Those of the queues that are due to be recorded, and for which there is room."""
+    record = state.sharding.old_workers
+    has_room = len(record) < QUEUES_MAX or next(iter(record.values())) <= now_ms - KEPT_MS
+    return [
+        queue
+        for queue in queues
+        if (record[queue] <= now_ms - RENEW_MS if queue in record else has_room)
+    ]
+
+
+def record_old_workers(state: State, command: RecordOldWorkers) -> Result:
+    record = state.sharding.old_workers
+    for queue, at_ms in list(islice(record.items(), BATCH_MAX)):
+        if at_ms <= state.time_ms - KEPT_MS:
+            del record[queue]
+    for queue in command.queues[:BATCH_MAX]:
+        record.pop(queue, None)  # keeps the oldest first
+        if len(record) < QUEUES_MAX:
+            record[queue] = state.time_ms
+    return Applied(None)

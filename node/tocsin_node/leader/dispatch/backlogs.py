@@ -1,0 +1,88 @@
+"""Tells workers that serve several shards whether runs wait for them in this one.
+
+A backlog is reported as soon as it arises. Its end is reported only to a worker that offers credit,
+so a backlog that comes and goes does not cost a frame for every worker each time.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from tocsin_node.leader.dispatch.ready import SKIPS_MAX, Offer, ReadyOrder
+
+if TYPE_CHECKING:
+    from tocsin_node.leader.dispatch.sessions import Session
+
+
+class Backlogs:
+    """What the sessions of one term have been told.
+
+    Args:
+        wake: has the dispatcher call `note` and `report`.
+
+    Attributes:
+        is_used: false in a cluster without shards.
+    """
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self.is_used = False
+        self._wake = wake
+        self._without: dict[Offer, dict[Session, None]] = {}  # the sessions without a backlog
+        self._offers: dict[Offer, None] = {}  # their backlog may have begun
+        self._sessions: dict[Session, None] = {}  # their backlog may have ended
+
+    def follow(self, session: Session) -> None:
+        if session.offer is not None:
+            self.is_used = True
+            self._without.setdefault(session.offer, {})[session] = None
+            self._offers[session.offer] = None
+            self._wake()
+
+    def forget(self, session: Session, offer: Offer) -> None:
+        self._sessions.pop(session, None)
+        if (others := self._without.get(offer)) is not None:
+            others.pop(session, None)
+            if not others:
+                del self._without[offer]
+
+    def clear(self) -> None:
+        for table in (self._without, self._offers, self._sessions):
+            table.clear()
+
+    def check(self, session: Session) -> None:
+        """For a session that has a backlog and has gained room."""
+        self._sessions[session] = None
+        self._wake()
+
+    def note(self, candidates: Iterable[Offer]) -> None:
+        """Remembers the offers that may have gained runs, before the dispatcher serves them."""
+        self._offers.update(dict.fromkeys(candidates))
+
+    def report(self, ready: ReadyOrder) -> None:
+        """Sends what has changed, after the dispatcher has used the credit that it had."""
+
+        @functools.cache
+        def has_runs(offer: Offer) -> bool:
+            ready.skips_left = SKIPS_MAX
+            return ready.next_queue(offer) is not None or ready.skips_left <= 0
+
+        offers, self._offers = self._offers, {}
+        for offer in offers:
+            if offer in self._without and has_runs(offer):
+                for session in self._without.pop(offer):
+                    session.has_backlog = True
+                    session.stream.report_backlog(ready=True)
+                    self._sessions[session] = None
+        for session in list(self._sessions):
+            assert session.offer is not None, "a detached session was not forgotten"
+            if session.granting:
+                continue  # its worker would withdraw the credit for which runs are on their way
+            if not has_runs(session.offer):
+                session.has_backlog = False
+                session.stream.report_backlog(ready=False)
+                self._without.setdefault(session.offer, {})[session] = None
+            elif session.free() > 0:
+                continue
+            del self._sessions[session]
