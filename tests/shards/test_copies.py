@@ -5,21 +5,28 @@ import contextlib
 
 import grpc
 import pytest
+from click.testing import CliRunner
 
 from tests.support.api import refusal, until
 from tests.support.shards import sharded
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
+from tocsin.cli import cli
 from tocsin.errors import FailedPrecondition
 from tocsin.v1 import access_pb2, access_pb2_grpc, run_pb2
 from tocsin_node.core.sharding import Placement
 from tocsin_node.shards.copies import editions, receiver, sender, wiring
 
 
-@pytest.fixture
-def brief(monkeypatch):
-    """Shortens the wait for a shard that is down."""
-    monkeypatch.setattr(wiring, "REVOCATION_WAIT_S", 0.5)
-    monkeypatch.setattr(wiring, "GRANT_WAIT_S", 0.5)
+async def stop(cluster, shard, monkeypatch):
+    """Stops a shard, and shortens home's wait for it."""
+    await cluster.stop_shard(shard)
+    monkeypatch.setattr(wiring, "REVOCATION_WAIT_S", 0.2)
+    monkeypatch.setattr(wiring, "GRANT_WAIT_S", 0.2)
+    monkeypatch.setattr(sender, "ALARM_AFTER_MS", 0)
+
+
+async def caught_up(cluster, shard):
+    assert await (await cluster.leader()).shards.copies.behind(shard, timeout_s=20) == []
 
 
 @contextlib.asynccontextmanager
@@ -66,7 +73,7 @@ async def test_each_change_has_reached_every_shard_when_its_call_returns(tmp_pat
         await admin.apply_access(AccessPolicy(many, [NamespacePolicy("a", ["q"])]))
         await assert_same(cluster)
         await cluster.add_shard()
-        assert await (await cluster.leader()).shards.copies.behind(3, timeout_s=20) == []
+        await caught_up(cluster, 3)
         await assert_same(cluster)
 
         await admin.apply_access(AccessPolicy(many[:1]), prune=True)
@@ -90,35 +97,56 @@ async def test_a_revocation_ends_a_stream_on_another_shard(tmp_path):
             assert (await refusal(read())).reason == "ACCESS_CHANGED"
 
 
-async def test_a_revocation_names_the_shards_that_have_not_applied_it(tmp_path, brief):
+async def test_a_revocation_names_the_shards_that_have_not_applied_it(tmp_path, monkeypatch):
     async with sharded(tmp_path, 3, secured=True) as cluster, cluster.client() as admin:
         old = await admin.create_token("ci", ["monitor"])
-        await cluster.stop_shard(2)
+        await stop(cluster, 2, monkeypatch)
         new = await admin.create_token("other", ["monitor"])  # a grant needs no other shard
         for revoke in (
             lambda: admin.revoke_token(old.token.id),
             lambda: admin.apply_access(AccessPolicy([Principal("ci", [])])),
             lambda: admin.end_sessions("ann"),
         ):
+            with pytest.raises(FailedPrecondition, match=r"2 ha(s|ve) not applied"):
+                await revoke()
+            await caught_up(cluster, 1)
             with pytest.raises(FailedPrecondition, match="shard 2 has not applied") as raised:
                 await revoke()
             assert raised.value.reason == "SHARDS_BEHIND"
         assert await who(cluster, 1, old.secret) == "UNAUTHENTICATED"
+        alarms = (await cluster.leader()).group.replica.alarms
+        assert "shard 2 has not confirmed" in alarms.by_kind(leads=True)["shard_copies"][-1]
 
         await cluster.start_shard(2)
         assert await who(cluster, 2, old.secret) == "UNAUTHENTICATED"
         assert await who(cluster, 2, new.secret) == ["monitor"]
+        monkeypatch.setattr(wiring, "REVOCATION_WAIT_S", 5)
         await admin.revoke_token(old.token.id)
+        await until(lambda: not alarms.by_kind(leads=True)["shard_copies"])
 
 
-async def test_without_home_a_restarted_shard_takes_a_siblings_rules_or_its_own(tmp_path, brief):
+async def test_the_cli_fails_and_offboarding_still_revokes_every_token(tmp_path, monkeypatch):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy("team", ["q"])]))
+        tokens = [(await admin.create_token(f"team:{n}", ["viewer:team"])).token for n in "abc"]
+        await stop(cluster, 1, monkeypatch)
+        for words in (("token", "revoke", tokens[0].id), ("access", "offboard", "team", "-y")):
+            options = "--credentials", str(cluster.shards[0].admin_file)
+            done = await asyncio.to_thread(CliRunner().invoke, cli, [*words, *options])
+            assert done.exit_code != 0
+            assert "shard 1 has not applied" in done.stderr
+        assert all(each.revoked for each in (await cluster.state()).access.tokens.values())
+
+
+async def test_without_home_a_restarted_shard_takes_the_newest_rules(tmp_path, monkeypatch):
     async with sharded(tmp_path, 3, secured=True) as cluster:
         async with cluster.client() as admin:
             revoked = await admin.create_token("ci", ["monitor"])
-            await cluster.stop_shard(2)
+            await stop(cluster, 2, monkeypatch)
             kept = await admin.create_token("other", ["monitor"])
             with pytest.raises(FailedPrecondition):
                 await admin.revoke_token(revoked.token.id)
+        await caught_up(cluster, 1)
         await cluster.stop_shard(0)
 
         await cluster.start_shard(2)

@@ -155,6 +155,9 @@ def logout(settings: Settings, /, *, file: Path | None) -> None:
         with replace(settings, credentials=str(path)).client() as client:
             client.close_session()
     except ApiError as error:
+        if error.reason == "SHARDS_BEHIND":
+            files.write(path, replace(known, token=""), replace=True)
+            raise
         if error.reason != "UNAUTHENTICATED":
             _output.note(f"warning: the session stays valid until it expires: {error.message}")
     files.write(path, replace(known, token=""), replace=True)

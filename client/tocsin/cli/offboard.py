@@ -91,11 +91,20 @@ def _after_review(reviewed: Plan, current: Plan) -> Plan:
 
 
 def _apply(plan: Plan) -> None:
+    """A shard that misses a revocation fails the command, but does not stop the other steps."""
     progress = Progress("applied", len(plan.steps))
+    behind: FailedPrecondition | None = None
     for step in plan.steps.values():
-        with contextlib.suppress(NotFound):  # Someone else removed it.
-            step()
+        try:
+            with contextlib.suppress(NotFound):  # Someone else removed it.
+                step()
+        except FailedPrecondition as error:
+            if error.reason != "SHARDS_BEHIND":
+                raise
+            behind = error
         progress.advance()
+    if behind is not None:
+        raise behind
 
 
 def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:

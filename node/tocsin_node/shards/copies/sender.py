@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from tocsin_node.shards.procedures import Peers
 
 RECHECK_MS = 5_000  # finds a change whose rule did not wake the loop
 RETRY_MS = 500
+ALARM_AFTER_MS = 10_000
 
 log = logging.getLogger(__name__)
 
@@ -134,6 +135,7 @@ class Sender(LeaderLoop):
         for shard in others:
             if (target := self._targets.get(shard)) is None:
                 target = self._targets[shard] = _Target()
+                self._replica.alarms.add("shard_copies", self._alarms, leader_only=True)
                 self._tasks.spawn(self._follow(shard, target), f"copying to shard {shard}")
             if target.behind_since_ms is None:
                 target.behind_since_ms = self._replica.clock.elapsed_ms()
@@ -180,6 +182,16 @@ class Sender(LeaderLoop):
                 batches = await difference(old.tables, new.tables, TimeSlice(self._replica.clock))
                 self._compared = old.tables, new.tables, batches
             return batches
+
+    def _alarms(self) -> Iterator[str]:
+        since_ms = self._replica.clock.elapsed_ms() - ALARM_AFTER_MS
+        for shard in self._replica.state.sharding.active():
+            target = self._targets.get(shard.id)
+            if target and target.behind_since_ms is not None and target.behind_since_ms <= since_ms:
+                yield (
+                    f"shard {shard.id} has not confirmed the newest access rules, and may still "
+                    "accept revoked tokens; see tocsin shard list"
+                )
 
     def _notify(self) -> None:
         self._progress.set()

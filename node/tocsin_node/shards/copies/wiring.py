@@ -52,8 +52,7 @@ class Copies:
             raise RequestError(
                 "SHARDS_BEHIND",
                 f"the change is stored, but {which} not applied it and may still allow the old "
-                "access; it is applied as soon as possible: check tocsin shard list, then repeat "
-                "the command to confirm",
+                "access; the home shard keeps sending it: see tocsin shard list",
                 detail={"shards": ",".join(map(str, missing))},
             )
 
