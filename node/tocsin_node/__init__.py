@@ -3,6 +3,7 @@
 cli/                 the `tocsin` commands that need the node
 demo/                the fault-tolerance demo
 verify/, embedded/   fault-injection checks; an in-process cluster for tests (with pytest_plugin)
+supervisor           the process of a sharded node, with one child for each shard
 server               one node's listeners, start and stop (run by __main__)
 api/                 the gRPC transport: interceptor, forwarding, health
 web/                 the web process: dashboard, HTTP API and log endpoints

@@ -8,6 +8,8 @@
 Everything it says goes to stderr: what stops it as one line `error: ...` with the fix, and, once
 the node answers calls, one line `node n1 ready: ...`. If a peer refuses its new folder, it prints
 `error: node n1 is refused ...` and exits with 70.
+
+A node with shards becomes their supervisor, which runs this module again for each of them.
 """
 
 from __future__ import annotations
@@ -18,7 +20,6 @@ import contextlib
 import dataclasses
 import logging
 import os
-import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,22 +31,22 @@ from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
 from tocsin_node.raft.engine import Engine, LeaderEvent, RaftError, StartRefused
 from tocsin_node.raft.errors import OPERATOR_ERRORS, FolderRefused, NodeRemoved
-from tocsin_node.raft.startup import check_start
+from tocsin_node.raft.startup import StartFlag, check_start
 from tocsin_node.raft.storage.datadir import forget_refusal
 from tocsin_node.recovery import founding
 from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime import gc_tuning
+from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED, EXIT_OK, EXIT_USAGE
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
 from tocsin_node.service.run_logs import log_stores
+from tocsin_node.shards import folders
+from tocsin_node.shards.link import SupervisorLink
+from tocsin_node.shards.startup import check_shard_start, check_sharded_start
+from tocsin_node.supervisor import STOP_SIGNALS, WITH_STDIN, become_supervisor, ready_line
 from tocsin_node.web.process import WebProcess
-
-EXIT_OK = 0
-EXIT_NOT_STARTED = 1
-EXIT_USAGE = 2
-EXIT_FATAL = 70  # EX_SOFTWARE
 
 FIRST_CONTACT_S = 3.0
 FIRST_CONTACT_POLL_S = 0.02
@@ -60,99 +61,180 @@ log = logging.getLogger("tocsin_node")
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs a node until it is told to stop; returns the exit code."""
     flags = _flags(argv)
+    shard_id, link = None, None
+    if flags.shard:
+        shard_id, link = flags.shard[0], SupervisorLink(*flags.shard[1:])
+    run = _Run(flags.node, shard_id, link)
     try:
         config = load(flags.config)
         config.node(flags.node)
     except (ConfigError, UnknownNode) as error:
-        return _refuse(error, EXIT_USAGE)
+        return run.refuse(error, EXIT_USAGE)
     if flags.data_dir:
         config = dataclasses.replace(config, data_dir=Path(flags.data_dir).absolute())
-    log_to_stderr(flags.log_level or config.log.level, config.log.format)
+    level = flags.log_level or config.log.level
+    log_to_stderr(level, config.log.format, shard_id)
+    lasting = [WITH_STDIN] * flags.stop_with_stdin
     try:
-        folder, can_grow = config.node_data_dir(flags.node), config.auth is not None
-        rejoin = check_start(folder, flags.node, config.founder_ids, flags.start, can_grow=can_grow)
-        new_cluster = flags.start == "new-cluster"
-        if new_cluster:
-            forget_refusal(folder)
-        elif not rejoin:
-            founding.check(config, flags.node, now_ms=HostClock().wall_ms())
-        return asyncio.run(_run(config, flags.node, rejoin=rejoin, new_cluster=new_cluster))
+        if shard_id is None and folders.is_sharded(config.data_dir, flags.node):
+            check_sharded_start(config, flags.node, flags.start)
+            once = [f"--{flags.start}"] if flags.start else []
+            become_supervisor(config, flags.node, level, [*lasting, *once])
+        if shard_id is None:
+            rejoin = _check_start(config, flags.node, flags.start)
+        else:
+            config, rejoin = check_shard_start(config, flags.node, shard_id, flags.start)
+        asyncio.run(run.serve(config, flags.start, rejoin=rejoin))
     except (StartRefused, RaftError) as error:
-        return _refuse(error, EXIT_NOT_STARTED)
+        return run.refuse(error, EXIT_NOT_STARTED)
+    if run.restarts:
+        become_supervisor(config, flags.node, level, lasting)
+    return EXIT_OK
 
 
-async def _run(config: Config, node_id: str, *, rejoin: bool, new_cluster: bool) -> int:
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    serve_poller_eagerly(loop)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+def _check_start(config: Config, node_id: str, flag: StartFlag) -> bool:
+    folder, can_grow = config.node_data_dir(node_id), config.auth is not None
+    rejoin = check_start(folder, node_id, config.founder_ids, flag, can_grow=can_grow)
+    if flag == "new-cluster":
+        forget_refusal(folder)
+    elif not rejoin:
+        founding.check(config, node_id, now_ms=HostClock().wall_ms())
+    return rejoin
 
-    is_removed = hands_over = False
 
-    def leave() -> None:
-        nonlocal hands_over
-        hands_over = not stop.is_set()
-        stop.set()
+class _Run:
+    """The life of this process: a whole node, or with a `link` one shard of a node."""
 
-    def on_fatal(error: BaseException) -> None:
-        nonlocal is_removed
-        if not isinstance(error, NodeRemoved):
-            _die(error)
-        is_removed = True
-        log.warning("%s; exiting in %g s", error, REMOVED_LINGER_S)
-        loop.call_later(REMOVED_LINGER_S, leave)
+    def __init__(self, node_id: str, shard_id: int | None, link: SupervisorLink | None) -> None:
+        self.restarts = False  # as a supervisor, after it has stopped
+        self._node_id = node_id
+        self._link = link
+        self._prefix = "error: " if shard_id is None else f"error: shard {shard_id}: "
+        self._stop = asyncio.Event()
+        self._is_removed = self._hands_over = False
 
-    def membership() -> Membership:
+    def refuse(self, error: Exception, code: int) -> int:
+        self._report(error, str(error))
+        return code
+
+    async def serve(self, config: Config, flag: StartFlag, *, rejoin: bool) -> None:
+        loop, node_id, link = asyncio.get_running_loop(), self._node_id, self._link
+        serve_poller_eagerly(loop)
+        for number in STOP_SIGNALS:
+            loop.add_signal_handler(number, self._on_signal)
+        gc_tuning.none_while_loading()
+        in_force = founding.waived(config) if flag == "new-cluster" else config
+        server = Server(in_force, node_id, on_fatal=self._on_fatal, rejoin=rejoin)
         replica = server.group.replica
-        return Membership(log_stores(replica), is_removed, upgrading=replica.state.schema < 6)
 
-    gc_tuning.none_while_loading()
-    in_force = founding.waived(config) if new_cluster else config
-    server = Server(in_force, node_id, on_fatal=on_fatal, rejoin=rejoin)
+        def membership() -> Membership:
+            upgrading = replica.state.schema < 6
+            return Membership(log_stores(replica), self._is_removed, upgrading=upgrading)
+
+        if not config.shard_id:
+            _record_founding(server.group.engine, config)
+        await server.start()
+        tasks = _watch_process(server)
+        if not config.shard_id:
+            host = server.shards.lifecycle.host
+            host.attach(rejoin=flag == "rejoin", restart=None if link else self._restart)
+            tasks.append(keep_running(host.follow, "following the list of shards"))
+        serving_web = None
+        if link is None:
+            web = WebProcess(config, node_id, membership)
+            replica.alarms.add("web", web.alarms)
+            replica.alarms.add("log_followers", web.follower_alarms)
+            serving_web = keep_running(web.supervise, "supervising the web process")
+            await _first_contact(server.group.engine)
+            print(ready_line(config, node_id), file=sys.stderr, flush=True)
+        else:
+            tasks += link.start(replica.alarms, None if config.shard_id else membership, self._stop)
+            log.info("serving at %s, pid %d", server.node.api_address, os.getpid())
+        await self._stop.wait()
+        await self._shut_down(server, tasks, serving_web)
+
+    async def _shut_down(
+        self, server: Server, tasks: list[asyncio.Task[None]], web: asyncio.Task[None] | None
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        # A second signal ends the process at once, should the stop hang.
+        for number in () if self.restarts else STOP_SIGNALS:
+            loop.remove_signal_handler(number)
+        log.info("node %s is stopping", self._node_id)
+        for task in tasks:
+            task.cancel()
+        if web is not None and not self._hands_over:
+            web.cancel()
+        await server.stop()
+        if web is not None:
+            if self._hands_over:  # the web process ends when its run logs are handed over
+                for number in STOP_SIGNALS:
+                    loop.add_signal_handler(number, web.cancel)
+            await asyncio.wait([web])
+
+    def _on_signal(self) -> None:
+        self.restarts = False
+        self._stop.set()
+
+    def _restart(self) -> None:
+        if not self._stop.is_set() and not self._is_removed:
+            self.restarts = True
+            self._stop.set()
+
+    def _on_fatal(self, error: BaseException) -> None:
+        if not isinstance(error, NodeRemoved):
+            self._die(error)
+        self._is_removed = True
+        if self._link is not None:
+            self._link.report_error(error, removed=True)
+        log.warning("%s; exiting in %g s", error, REMOVED_LINGER_S)
+        asyncio.get_running_loop().call_later(REMOVED_LINGER_S, self._leave)
+
+    def _leave(self) -> None:
+        self._hands_over = not self._stop.is_set()
+        self._stop.set()
+
+    def _die(self, error: BaseException) -> NoReturn:
+        """Ends the process where it stands: nothing after a fatal error may be acknowledged."""
+        traceback = None if isinstance(error, OPERATOR_ERRORS) else error
+        log.critical("fatal: %s", error, exc_info=traceback)
+        stopped = "" if isinstance(error, FolderRefused) else "node stopped: "
+        self._report(error, f"{stopped}{error}")
+        logging.shutdown()
+        os._exit(EXIT_FATAL)
+
+    def _report(self, error: BaseException, text: str) -> None:
+        print(f"{self._prefix}{text}", file=sys.stderr, flush=True)
+        if self._link is not None:
+            self._link.report_error(error, removed=isinstance(error, NodeRemoved))
+
+
+def _record_founding(engine: Engine, config: Config) -> None:
+    """Records that the cluster exists, once it has a leader."""
     has_had_leader = False
 
-    def record_founding(event: LeaderEvent) -> None:
+    def on_event(event: LeaderEvent) -> None:
         nonlocal has_had_leader
         if event.leader_id is not None and not has_had_leader:
             has_had_leader = True
-            loop.run_in_executor(None, founding.record, config, node_id)
+            loop = asyncio.get_running_loop()
+            loop.run_in_executor(None, founding.record, config, engine.node_id)
 
-    server.group.engine.subscribe(record_founding)
-    await server.start()
-    node = server.node
+    engine.subscribe(on_event)
+
+
+def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     gc_tuning.set_thresholds()
     monitor = LoopMonitor(
         HostClock().elapsed_ms, server.metrics.observe_loop if server.metrics else None
     )
-    monitoring = keep_running(monitor.run, "monitoring the event loop")
-    collecting = keep_running(
-        lambda: gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads),
-        "collecting garbage",
-    )
-    web = WebProcess(config, node_id, membership)
-    server.group.replica.alarms.add("web", web.alarms)
-    server.group.replica.alarms.add("log_followers", web.follower_alarms)
-    supervising = keep_running(web.supervise, "supervising the web process")
-    dashboard = f" web {node.web_url}" if node.web_address else ""
-    addresses = f"api {node.api_address} raft {node.raft_address}{dashboard} pid {os.getpid()}"
-    await _first_contact(server.group.engine)
-    print(f"node {node.id} ready: {addresses}", file=sys.stderr, flush=True)
-    await stop.wait()
-    # A second signal ends the process at once, should the stop hang.
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.remove_signal_handler(number)
-    log.info("node %s is stopping", node_id)
-    collecting.cancel()
-    monitoring.cancel()
-    if not hands_over:
-        supervising.cancel()
-    await server.stop()
-    if hands_over:  # the web process ends when its run logs are handed over
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, supervising.cancel)
-    await asyncio.wait([supervising])
-    return EXIT_OK
+    return [
+        keep_running(monitor.run, "monitoring the event loop"),
+        keep_running(
+            lambda: gc_tuning.collect_now_and_then(lambda: server.group.leadership.leads),
+            "collecting garbage",
+        ),
+    ]
 
 
 async def _first_contact(engine: Engine) -> None:
@@ -167,20 +249,6 @@ async def _first_contact(engine: Engine) -> None:
             # Once in a node's life: links and refusals have no event of their own.
             while engine.leader_id is None:  # noqa: ASYNC110
                 await asyncio.sleep(FIRST_CONTACT_POLL_S)
-
-
-def _die(error: BaseException) -> NoReturn:
-    """Ends the process where it stands: nothing after a fatal error may still be acknowledged."""
-    log.critical("fatal: %s", error, exc_info=None if isinstance(error, OPERATOR_ERRORS) else error)
-    prefix = "" if isinstance(error, FolderRefused) else "node stopped: "
-    print(f"error: {prefix}{error}", file=sys.stderr, flush=True)
-    logging.shutdown()
-    os._exit(EXIT_FATAL)
-
-
-def _refuse(error: Exception, code: int) -> int:
-    print(f"error: {error}", file=sys.stderr, flush=True)
-    return code
 
 
 def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
@@ -210,6 +278,9 @@ def _flags(argv: Sequence[str] | None) -> argparse.Namespace:
     ):
         start.add_argument(f"--{flag}", dest="start", action="store_const", const=flag, help=text)
     parser.add_argument("--log-level", choices=LEVELS, help="override the cluster file's log.level")
+    parser.add_argument(WITH_STDIN, action="store_true", help=argparse.SUPPRESS)
+    # From the supervisor: the shard's id, the supervisor's process id and the link's descriptor.
+    parser.add_argument("--shard", type=int, nargs=3, help=argparse.SUPPRESS)
     return parser.parse_args(argv)
 
 

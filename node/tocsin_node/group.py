@@ -156,6 +156,7 @@ def _engine(
         first_index=config.raft.first_index,
         schema=SCHEMA,
         rejoin=rejoin,
+        shard_id=config.shard_id,
     )
 
 

@@ -6,11 +6,13 @@ import contextlib
 import ctypes
 import mmap
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
+_PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _PR_GET_CHILD_SUBREAPER = 37
 
@@ -35,6 +37,13 @@ def inherits_orphans() -> bool:
     flag = ctypes.c_int()
     _prctl(_PR_GET_CHILD_SUBREAPER, ctypes.addressof(flag))
     return os.getpid() == 1 or bool(flag.value)
+
+
+def end_with_parent(parent_pid: int) -> None:
+    """Kills this process if its parent has ended and, on Linux, as soon as it does."""
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent_pid:
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _prctl(option: int, value: int) -> bool:

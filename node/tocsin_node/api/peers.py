@@ -112,13 +112,15 @@ class GrpcPeers:
         request: _Request,
         *,
         timeout_s: float = CALL_TIMEOUT_S,
+        member: str | None = None,
     ) -> _Response:
         body = msgspec.msgpack.encode(request)
         problems = ["it did not answer in time"]
+        avoid = set(self.addresses(shard)) - {member} if member else set()
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    answer = await self._try(shard, procedure.name, body, timeout_s, problems)
+                    answer = await self._try(shard, procedure.name, body, timeout_s, problems, avoid)
                     if answer is not None:
                         return msgspec.msgpack.decode(answer, type=procedure.response)
                     await asyncio.sleep(RETRY_S)
@@ -145,11 +147,11 @@ class GrpcPeers:
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, handlers)])
 
     async def _try(
-        self, shard: int, name: str, body: bytes, timeout_s: float, problems: list[str]
+        self, shard: int, name: str, body: bytes, timeout_s: float, problems: list[str], avoid: set[str]
     ) -> bytes | None:
         """Asks each member at most once. Returns None if the shard has no serving leader."""
         tried: set[str] = set()
-        while chosen := await self.links.choose(shard, tried):
+        while chosen := await self.links.choose(shard, tried | avoid):
             member, address = chosen
             try:
                 envelope = self._envelope(member, shard, name, body)

@@ -130,7 +130,7 @@ def dev(
     with contextlib.suppress(KeyboardInterrupt), _folder() as config, _stopping() as children:
         is_new = not (config.node_data_dir(NODE) / "identity.json").exists()
         arguments = [f"--config={CLUSTER_FILE}", f"--node={NODE}", *(["--new-cluster"] * is_new)]
-        children.append(Child("node", "node", *arguments, verbose=verbose))
+        children.append(Child("node", "node", *arguments, "--stop-with-stdin", verbose=verbose))
         while not children[0].ready.wait(POLL_S):
             _check(children)
         secrets = [f"--secrets-dir={secrets_dir.absolute()}"] if secrets_dir else []

@@ -23,6 +23,7 @@ from tocsin_node.cli.up import node_arguments
     is_flag=True,
     help="Create a cluster from an empty data directory; first start only.",
 )
+@click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @config_option
 @pass_settings
 @click.pass_context
@@ -36,12 +37,13 @@ def node(
     rejoin: bool,
     join: bool,
     new_cluster: bool,
+    stop_with_stdin: bool,
 ) -> None:
     """Run one node of a cluster file until SIGTERM or Ctrl-C.
 
     After a disk loss, start the node once with --rejoin and an empty data directory. It does not
     vote until it has recovered every entry that it had acknowledged. All other nodes must be
-    running for that.
+    running for that. On a sharded node, --rejoin applies to each shard whose directory is empty.
 
     \b
     Examples:
@@ -51,4 +53,5 @@ def node(
     """
     arguments = node_arguments(node_id, settings.cluster_file, data_dir)
     flags = {"--rejoin": rejoin, "--join": join, "--new-cluster": new_cluster}
+    flags["--stop-with-stdin"] = stop_with_stdin
     ctx.exit(main([*arguments, *filter(flags.get, flags)]))

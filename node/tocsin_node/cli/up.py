@@ -26,6 +26,7 @@ from tocsin.cli._options import Settings, config_option, pass_settings
 from tocsin.client import AsyncClient
 from tocsin.errors import ApiError
 from tocsin_node.raft.storage.datadir import LOCK_NAME
+from tocsin_node.shards.folders import lock_file
 
 # How often `up` asks the nodes who leads.
 POLL_INTERVAL_S = 0.5
@@ -70,7 +71,8 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
         )
     missing = []
     for node_id in config.node_ids:
-        if _is_running(Path(data_dir, node_id) if data_dir else config.node_data_dir(node_id)):
+        folder = Path(data_dir) if data_dir else config.data_dir
+        if _is_locked(folder / node_id / LOCK_NAME) or _is_locked(lock_file(folder, node_id)):
             _output.note(f"{node_id} is already running, and stays up after Ctrl-C")
         else:
             missing.append(node_id)
@@ -80,10 +82,9 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
     ctx.exit(asyncio.run(runner.run()))
 
 
-def _is_running(folder: Path) -> bool:
-    """Whether a node holds the lock of this data directory."""
+def _is_locked(path: Path) -> bool:
     try:
-        with (folder / LOCK_NAME).open("r+b") as file:
+        with path.open("r+b") as file:
             lock(file.fileno(), wait=False)
     except OSError as error:
         return isinstance(error, BlockingIOError)

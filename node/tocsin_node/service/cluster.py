@@ -187,6 +187,8 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._refuse_far_behind(target_id)
         timeout = min(TRANSFER_TIMEOUT_S, context.timeout_s())
         leader_id = await engine.transfer(target_id or None, timeout=timeout)
+        if self.shards is not None:
+            await self.shards.keep_leader(leader_id)
         return cluster_pb2.TransferLeadershipResponse(leader_id=leader_id, term=engine.term)
 
     def _refuse_far_behind(self, target_id: str) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Protocol
 
 from tocsin._transport.addresses import is_loopback
 from tocsin.v1 import cluster_pb2
@@ -23,11 +24,29 @@ _ROLES = {
 }
 
 
+class ShardHooks(Protocol):
+    """Extends the methods for members and leaders to all shards. Each may raise RequestError."""
+
+    def check_addition(self, node_id: str, addresses: Mapping[str, str]) -> None: ...
+
+    async def check_removal(self, node_id: str, timeout_s: float) -> None: ...
+
+    async def complete_removal(self, node_id: str, timeout_s: float) -> None:
+        """Waits until the other shards have removed the node too."""
+
+    async def add_progress(self, members: Iterable[cluster_pb2.Member], timeout_s: float) -> None:
+        """Sets `join_progress` for the members that do not vote in every shard yet."""
+
+    async def keep_leader(self, leader_id: str) -> None:
+        """Keeps the spreading of leaders from undoing an operator's transfer."""
+
+
 class MemberMethods:
     """A base class of `ClusterService`."""
 
     _replica: Replica
     certificates: NodeCertificates | None
+    shards: ShardHooks | None = None
 
     async def ListEndpoints(  # noqa: N802
         self, request: cluster_pb2.ListEndpointsRequest, context: CallContext
@@ -48,7 +67,10 @@ class MemberMethods:
     ) -> cluster_pb2.ListMembersResponse:
         engine = self._replica.engine
         await engine.read_barrier(timeout=context.timeout_s())
-        return cluster_pb2.ListMembersResponse(members=self._members(engine.leader_id))
+        members = self._members(engine.leader_id)
+        if self.shards is not None:
+            await self.shards.add_progress(members, context.timeout_s())
+        return cluster_pb2.ListMembersResponse(members=members)
 
     async def AddMember(  # noqa: N802
         self, request: cluster_pb2.AddMemberRequest, context: CallContext
@@ -65,6 +87,8 @@ class MemberMethods:
                 f"only one of {node.raft_address} and the leader's {engine.members.own.address} is"
                 " a loopback address, which other hosts cannot reach",
             )
+        if self.shards is not None:
+            self.shards.check_addition(node.id, node.advertised)
         record = self._recorder(f"{node.id} {node.raft_address}", context)
         await engine.membership.add(
             node.id, node.advertised, timeout=context.timeout_s(), record=record
@@ -78,9 +102,13 @@ class MemberMethods:
         engine, node_id = self._replica.engine, request.node_id
         if node_id not in (*engine.members, *engine.members.configuration.removed):
             raise RequestError("MEMBER_NOT_FOUND", f"there is no node {shown(node_id)}")
+        if self.shards is not None:
+            await self.shards.check_removal(node_id, context.timeout_s())
         await engine.membership.remove(
             node_id, timeout=context.timeout_s(), record=self._recorder(node_id, context)
         )
+        if self.shards is not None:
+            await self.shards.complete_removal(node_id, context.timeout_s())
         return cluster_pb2.RemoveMemberResponse()
 
     def _require_auth(self) -> None:

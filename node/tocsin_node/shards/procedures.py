@@ -85,8 +85,13 @@ class Peers(Protocol):
         request: _Request,
         *,
         timeout_s: float = CALL_TIMEOUT_S,
+        member: str | None = None,
     ) -> _Response:
-        """Runs a procedure. It waits out an election until the timeout."""
+        """Runs a procedure. It waits out an election until the timeout.
+
+        Args:
+            member: the one member to ask, for a procedure with `any_node`.
+        """
 
     async def execute(
         self, shard: int, command: ShardCommand, *, timeout_s: float = CALL_TIMEOUT_S

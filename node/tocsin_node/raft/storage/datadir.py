@@ -274,6 +274,11 @@ def has_identity(path: Path) -> bool:
     return os.access(path / IDENTITY_NAME, os.F_OK)
 
 
+def is_rejoining(path: Path) -> bool:
+    """Whether a stopped node's folder replaces a lost one, and has no vote yet."""
+    return bool(_peek(path).get("rejoining", False))
+
+
 def forget_refusal(path: Path) -> None:
     """Lets a node start again on a folder that a peer has refused. Raises StartRefused."""
     if not _peek(path).get("refused"):

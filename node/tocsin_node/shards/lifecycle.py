@@ -1,0 +1,185 @@
+"""The RPCs that add, remove and list shards, and the wiring of the parts behind them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from tocsin.v1 import shard_pb2
+from tocsin_node.admission import RequestError, Violations
+from tocsin_node.core.command import AddShard, SetShardState
+from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
+from tocsin_node.service.context import CallContext
+from tocsin_node.shards import host, ports
+from tocsin_node.shards.folders import Founders
+from tocsin_node.shards.founding import Founding, ask_members, member_addresses
+from tocsin_node.shards.members import FOLLOW_MEMBERS, Members
+from tocsin_node.shards.steward import TRANSFER, Steward
+from tocsin_node.shards.survey import HOLD, SURVEY, SURVEY_TIMEOUT_S, Survey, Surveyor, survey_all
+
+if TYPE_CHECKING:
+    from tocsin_node.shards.node import ShardNode
+
+PORTS_PER_SHARD = 10
+ADD_WAIT_S = 1.0  # less than a stopping node grants its calls
+LOOK_S = 0.05
+
+_STATES = {
+    ShardState.FOUNDING: shard_pb2.SHARD_STATE_FOUNDING,
+    ShardState.ACTIVE: shard_pb2.SHARD_STATE_ACTIVE,
+}
+
+
+class Lifecycle:
+    def __init__(self, node: ShardNode) -> None:
+        self._replica = replica = node.replica
+        self._peers = peers = node.peers
+        self._copies = node.copies
+        self.host = host.Host(replica, peers)
+        self.members = Members(replica, peers)
+        self.founding = Founding(replica, peers, self.host)
+        self.steward = Steward(replica, peers, self.members)
+        self.founding.preparations += [self._await_copies, self.steward.place_leader]
+        surveyor, add = Surveyor(replica), node.procedures.add
+        add(SURVEY, surveyor.survey)
+        if node.shard_id == HOME:
+            add(host.CHECK_HOST, self.host.check)
+            add(host.INSPECT_HOST, self.host.inspect)
+            add(host.RESTART_HOST, self.host.restart)
+            add(host.PREPARE_HOST, self.host.prepare)
+            node.group.leadership.add(self.founding)
+            node.group.leadership.add(self.steward)
+        else:
+            add(HOLD, surveyor.hold)
+            add(TRANSFER, self.steward.transfer)
+            add(FOLLOW_MEMBERS, self.members.follow)
+            add(host.GET_FOUNDERS, self._founders)
+        node.service.implement("AddShard", self._add)
+        node.service.implement("RemoveShard", self._remove)
+        node.service.implement("ListShards", self._list)
+
+    async def _add(
+        self, request: shard_pb2.AddShardRequest, context: CallContext
+    ) -> shard_pb2.AddShardResponse:
+        faults = Violations()
+        if request.id < 0:
+            faults.add("id", "must not be negative")
+        if not 0 <= request.port_offset <= ports.PORT_MAX:
+            faults.add("port_offset", f"must be from 1 to {ports.PORT_MAX}, or 0 for the default")
+        faults.refuse_if_any()
+        await self._read_at_home(context)
+        self._replica.require_schema(AddShard.schema)
+        shard = self._resumed(request) or await self._record(request, context)
+        self.founding.look()
+        self.steward.look()
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + min(ADD_WAIT_S, context.timeout_s() / 2)
+        while shard.state is ShardState.FOUNDING and loop.time() < deadline_s:
+            await asyncio.sleep(LOOK_S)
+            shard = self._known(shard.id)
+        return shard_pb2.AddShardResponse(shard=self._proto(shard))
+
+    def _resumed(self, request: shard_pb2.AddShardRequest) -> Shard | None:
+        """The recorded shard that a repeated request means."""
+        sharding = self._replica.state.sharding
+        founding = [each for each in sharding.live() if each.state is ShardState.FOUNDING]
+        shard = sharding.shards.get(request.id) if request.id else next(iter(founding), None)
+        if shard is not None and shard.state is ShardState.REMOVED:
+            raise _refused(f"shard {shard.id} was removed, and ids are never reused")
+        if shard is not None and request.port_offset not in (0, shard.port_offset):
+            raise _refused(f"shard {shard.id} already has the port offset {shard.port_offset}")
+        return shard
+
+    async def _record(self, request: shard_pb2.AddShardRequest, context: CallContext) -> Shard:
+        engine, sharding = self._replica.engine, self._replica.state.sharding
+        next_id = max(sharding.shards, default=HOME) + 1
+        if request.id not in (0, next_id):
+            raise _refused(f"the next shard has the id {next_id}, not {request.id}")
+        offsets = {each.id: each.port_offset for each in sharding.live()}
+        if len(offsets) >= SHARDS_MAX:
+            raise _refused(f"a cluster can have at most {SHARDS_MAX} shards")
+        shard = Shard(next_id, request.port_offset or PORTS_PER_SHARD * next_id)
+        offsets[shard.id] = shard.port_offset
+        if conflict := ports.conflict(member_addresses(engine), offsets):
+            raise _refused(f"{conflict}; choose another port offset")
+        for peer in engine.peer_status():
+            if peer.join_progress or not peer.reachable:
+                state = "is still joining" if peer.reachable else "is down"
+                raise _refused(f"node {peer.id} {state}; adding a shard needs every member")
+        obstacles = await ask_members(self._peers, list(engine.members), host.CHECK_HOST, shard)
+        if shard.id in self._replica.state.sharding.shards:  # by a concurrent call
+            obstacles = {}
+        for member, obstacle in obstacles.items():
+            if obstacle:
+                raise _refused(f"node {member} cannot run shard {shard.id}: {obstacle}")
+        command = AddShard(shard.id, shard.port_offset)
+        await self._replica.execute(command, timeout=context.timeout_s())
+        return shard
+
+    async def _remove(
+        self, request: shard_pb2.RemoveShardRequest, context: CallContext
+    ) -> shard_pb2.RemoveShardResponse:
+        if request.id == HOME:
+            raise _refused("shard 0 is the home shard, which cannot be removed")
+        await self._read_at_home(context)
+        if request.id not in self._replica.state.sharding.shards:
+            self._known(request.id)
+        command = SetShardState(request.id, ShardState.REMOVED)
+        await self._replica.execute(command, timeout=context.timeout_s(), reserved=True)
+        return shard_pb2.RemoveShardResponse()
+
+    async def _list(
+        self, request: shard_pb2.ListShardsRequest, context: CallContext
+    ) -> shard_pb2.ListShardsResponse:
+        live = self._replica.state.sharding.live()
+        surveys = await survey_all(
+            self._peers,
+            [shard.id for shard in live],
+            timeout_s=min(SURVEY_TIMEOUT_S, context.timeout_s() / 2),
+            count_namespaces=True,
+        )
+        return shard_pb2.ListShardsResponse(shards=[self._proto(s, surveys[s.id]) for s in live])
+
+    async def _await_copies(self, shard_id: int) -> None:
+        if await self._copies.behind(shard_id, timeout_s=SURVEY_TIMEOUT_S):
+            raise _refused("it has not received the access rules yet")
+
+    async def _founders(self, _: bool) -> Founders:
+        offset = self._replica.config.port_offset
+        founders = self._replica.engine.members.founding.addresses
+        return {member: ports.shifted(each, -offset) for member, each in founders.items()}
+
+    async def _read_at_home(self, context: CallContext) -> None:
+        if self._replica.config.shard_id != HOME:
+            raise _refused("only shard 0 adds and removes shards")
+        await self._replica.engine.read_barrier(timeout=context.timeout_s())
+
+    def _known(self, shard_id: int) -> Shard:
+        if (shard := self._replica.state.sharding.shard(shard_id)) is None:
+            detail = {"shard": str(shard_id)}
+            raise RequestError("SHARD_NOT_FOUND", f"there is no shard {shard_id}", detail=detail)
+        return shard
+
+    def _proto(self, shard: Shard, survey: Survey | str = "") -> shard_pb2.Shard:
+        proto = shard_pb2.Shard(
+            id=shard.id, port_offset=shard.port_offset, state=_STATES[shard.state]
+        )
+        shift = shard.port_offset - self._replica.config.port_offset
+        for member, own in member_addresses(self._replica.engine).items():
+            addresses = ports.shifted(own, shift)
+            proto.api_addresses[member] = addresses["api"]
+            proto.raft_addresses[member] = addresses["raft"]
+            if "http" in addresses:
+                proto.http_addresses[member] = addresses["http"]
+        if isinstance(survey, str):
+            is_founding = shard.state is ShardState.FOUNDING
+            proto.error = self.founding.waiting.get(shard.id, survey) if is_founding else survey
+        else:
+            proto.leader_id, proto.cpu_load = survey.leader_id, survey.cpu_load
+            proto.namespace_count, proto.job_count = survey.namespace_count, survey.job_count
+            proto.active_run_count = survey.active_run_count
+        return proto
+
+
+def _refused(message: str) -> RequestError:
+    return RequestError("SHARD_REFUSED", message)

@@ -1,0 +1,98 @@
+"""A sharded cluster of real processes: each node is a supervisor with one child for each shard.
+
+`scratch.processes[node]` is the supervisor, so `scratch.kill(node)` ends the whole node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tests.support.shards import free_offset
+from tocsin import ApiError, AsyncClient
+from tocsin._platform.process import processes
+from tocsin.shards import ShardState
+from tocsin_node.config import load
+from tocsin_node.verify.scratch import Scratch
+
+
+class ShardedCluster(Cluster):
+    """It can wrap the `scratch` of any running cluster."""
+
+    def free_offset(self) -> int:
+        nodes = load(self.scratch.config).nodes
+        return free_offset(address for node in nodes for address in node.advertised.values())
+
+    async def add_shard(self, client: AsyncClient) -> int:
+        """Adds an active shard and returns its id. The first one restarts every node in turn."""
+
+        async def is_whole() -> bool:
+            with contextlib.suppress(ApiError):
+                members = await client.list_members()
+                return all(each.reachable and not each.join_progress for each in members)
+            return False
+
+        await self.until("every member is up", is_whole)
+        shard = await client.add_shard(port_offset=self.free_offset())
+        logs = (f"{name}:\n{self.scratch.tail(name, 30)}" for name in self.scratch.processes)
+        assert shard.state is ShardState.ACTIVE, "\n".join([shard.error, *logs])
+        return shard.id
+
+    async def shard_leader(self, client: AsyncClient, shard_id: int) -> str:
+        found: list[str] = []
+
+        async def somebody_leads() -> bool:
+            with contextlib.suppress(ApiError):
+                shards = await client.list_shards()
+                found.extend(s.leader_id for s in shards if s.id == shard_id and s.leader_id)
+            return bool(found)
+
+        await self.until(f"somebody leads shard {shard_id}", somebody_leads)
+        return found[0]
+
+    def pids(self, node_id: str) -> dict[int, int]:
+        """The process ids of a node's running shards, by shard."""
+        supervisor, found = self.scratch.processes[node_id].pid, {}
+        for process in processes():
+            if process.parent == supervisor:
+                with contextlib.suppress(OSError, ValueError):
+                    arguments = Path(f"/proc/{process.pid}/cmdline").read_bytes().split(b"\0")
+                    found[int(arguments[arguments.index(b"--shard") + 1])] = process.pid
+        return found
+
+    def kill_shard(self, node_id: str, shard_id: int) -> int:
+        """Kills one process, which its supervisor then restarts. Returns the old process id."""
+        pid = self.pids(node_id)[shard_id]
+        os.kill(pid, signal.SIGKILL)
+        return pid
+
+    @contextlib.contextmanager
+    def frozen(self, shard_id: int, node_ids: Iterable[str] | None = None) -> Iterator[None]:
+        """Stops the shard's processes, by default on every node, until the block ends."""
+        pids = [self.pids(node_id)[shard_id] for node_id in node_ids or self.scratch.node_ids]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def running(
+    folder: Path, nodes: int, *, secured: bool = False, settings: str = SETTINGS
+) -> Iterator[ShardedCluster]:
+    """A started cluster of n1, n2, ... that has only home so far."""
+    scratch = Scratch(folder, [f"n{n + 1}" for n in range(nodes)], settings, secured=secured)
+    try:
+        cluster = ShardedCluster(scratch)
+        cluster.start()
+        yield cluster
+    finally:
+        scratch.stop()
