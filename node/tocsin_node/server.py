@@ -190,6 +190,7 @@ class Server:
         self._services = Services(self.group, self._queue)
         self._services.cluster.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
+        self._services.cluster.shards = self.shards.lifecycle.members
         self._services.access.spread = self.shards.copies.spread
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces

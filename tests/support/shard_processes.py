@@ -11,7 +11,7 @@ import signal
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
+from tests.support.cluster import SETTINGS, Cluster
 from tests.support.shards import free_offset
 from tocsin import ApiError, AsyncClient
 from tocsin._platform.process import processes

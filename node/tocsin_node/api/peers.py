@@ -120,7 +120,9 @@ class GrpcPeers:
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    answer = await self._try(shard, procedure.name, body, timeout_s, problems, avoid)
+                    answer = await self._try(
+                        shard, procedure.name, body, timeout_s, problems, avoid=avoid
+                    )
                     if answer is not None:
                         return msgspec.msgpack.decode(answer, type=procedure.response)
                     await asyncio.sleep(RETRY_S)
@@ -147,7 +149,14 @@ class GrpcPeers:
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, handlers)])
 
     async def _try(
-        self, shard: int, name: str, body: bytes, timeout_s: float, problems: list[str], avoid: set[str]
+        self,
+        shard: int,
+        name: str,
+        body: bytes,
+        timeout_s: float,
+        problems: list[str],
+        *,
+        avoid: set[str],
     ) -> bytes | None:
         """Asks each member at most once. Returns None if the shard has no serving leader."""
         tried: set[str] = set()

@@ -7,6 +7,7 @@ from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
 from tocsin_node.shards.copies.wiring import Copies
+from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
 from tocsin_node.shards.service import ShardService
@@ -25,6 +26,7 @@ class ShardNode:
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)
+        self.lifecycle = Lifecycle(self)
 
     async def _execute(self, encoded: bytes) -> Executed:
         command = decode(encoded)
