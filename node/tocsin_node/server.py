@@ -19,6 +19,7 @@ from tocsin._transport.addresses import is_loopback, split_address
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
+from tocsin_node.api.local_calls import LocalCalls
 from tocsin_node.api.peers import GrpcPeers
 from tocsin_node.api.registration import register_services
 from tocsin_node.api.relay import Relay
@@ -45,6 +46,7 @@ from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedures
+from tocsin_node.shards.triggers import ShardedTriggers
 
 # Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
 SWITCH_INTERVAL_S = 0.0005
@@ -123,9 +125,12 @@ class Server:
         )
         self.guard.source = self.shards.copies.receiver
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
-        self.relay = Relay(group.leadership, router, self._forwarder)
+        self.relay = Relay(group.leadership, router, self._forwarder, self.shards.routing)
         self._queue = CallQueue(group.replica)
-        self.interceptor = RoutingInterceptor(router, self.guard, self.relay, self._queue)
+        self.interceptor = RoutingInterceptor(
+            router, self.guard, self.relay, self._queue, self.shards.routing
+        )
+        self._router = router
         address = self.node.listen_address("http") if self.node.http_address else None
         self.metrics = Metrics(group.replica, address=address, load=group.load) if address else None
         self._services: Services | None = None
@@ -174,6 +179,7 @@ class Server:
         self.guard.stop()
         await self.health.shut_down()
         self.relay.close()
+        self.shards.routing.close()
         if self.metrics is not None:
             await self.metrics.stop()
         if self._services is not None:
@@ -195,7 +201,10 @@ class Server:
         if self.metrics is not None:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
-        register_services(self._services, self.shards.service, server)
+        by_name = register_services(self._services, self.shards.service, server)
+        routing = self.shards.routing
+        routing.local = LocalCalls(by_name, self._router, self.guard, self._queue, routing.checks)
+        self._services.jobs.triggers.router = ShardedTriggers(routing)
         self.health.register(server)
 
     def _load_certificates(self) -> NodeCertificates:

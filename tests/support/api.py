@@ -75,11 +75,13 @@ async def until(condition: Callable[[], Any]) -> None:
 
 
 class TokenChannel:
-    """A channel that adds a bearer token to every call."""
+    """A channel that adds a bearer token to every call, and asks for the errors of shards."""
 
     def __init__(self, channel, token):
         self._channel = channel
-        self._header = ("authorization", f"Bearer {token}")
+        self._headers = [("tocsin-shard-aware", "1")]
+        if token:
+            self._headers.append(("authorization", f"Bearer {token}"))
 
     def __getattr__(self, name):
         found = getattr(self._channel, name)
@@ -88,7 +90,7 @@ class TokenChannel:
 
         def method(*args, **kwargs):
             call = found(*args, **kwargs)
-            return lambda *a, metadata=(), **k: call(*a, metadata=(*metadata, self._header), **k)
+            return lambda *a, metadata=(), **k: call(*a, metadata=(*metadata, *self._headers), **k)
 
         return method
 
@@ -99,7 +101,7 @@ class Stubs:
     def __init__(self, address: str, ca: str = "", token: str = "") -> None:
         self.address = address
         channel = open_channel(address, ca.encode()) if ca else grpc.aio.insecure_channel(address)
-        self.channel: Any = TokenChannel(channel, token) if token else channel
+        self.channel: Any = TokenChannel(channel, token)
         self.jobs: Any = job_pb2_grpc.JobServiceStub(self.channel)
         self.runs: Any = run_pb2_grpc.RunServiceStub(self.channel)
         self.workers: Any = worker_pb2_grpc.WorkerServiceStub(self.channel)

@@ -27,6 +27,7 @@ BACKOFF_MAX = 1.0  # seconds
 REDIALS_MAX = 3  # "not leader" answers followed at once, without a pause
 
 _LEADERLESS = frozenset({"NOT_LEADER", "NO_LEADER", "LEADER_NOT_READY"})
+_MISDIRECTED = frozenset({"WRONG_SHARD", "NAMESPACE_MOVING"})  # no fault of the node
 _REPEATABLE_REASONS = _LEADERLESS | {
     "OUTCOME_UNKNOWN",
     "SHUTTING_DOWN",
@@ -34,6 +35,7 @@ _REPEATABLE_REASONS = _LEADERLESS | {
     "ACCESS_CHANGED",
     "TOKEN_SUSPENDED",
     "AUTH_NOT_CONFIGURED",
+    "SHARD_UNAVAILABLE",
 }
 # Without a reason the answer is the transport's: it broke, which gRPC calls anything, or the try's
 # own time was up.
@@ -123,6 +125,8 @@ class Retry:
         if failure.reason == "OVERLOADED":
             pause = failure.retry_after if failure.retry_after is not None else self._backoff()
             return Again(pause, elsewhere=False)
+        if failure.reason in _MISDIRECTED:
+            return Again(self._backoff(), elsewhere=False)
         if not _is_repeatable(failure):
             return None
         if _names_leader(failure) and self._redials < REDIALS_MAX:
@@ -204,6 +208,10 @@ def _kind_and_hint(
         return OutcomeUnknown, "the leader was lost during the request"
     if uncertain and any(_is_torn(failure) for failure in failures):
         return OutcomeUnknown, "the connection was lost during the request"
+    if failures and failures[-1].reason in _MISDIRECTED:
+        return Unavailable, "the namespace is moving to another shard (shard moves); retry later"
+    if failures and failures[-1].reason == "SHARD_UNAVAILABLE":
+        return Unavailable, "check that a majority of that shard's processes is up (shard list)"
     if any(failure.reason in _LEADERLESS for failure in last):
         return (
             NoLeader,

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from tocsin._transport.directory import SHARD
 from tocsin._transport.link import SUSPECT_AFTER, Link
 from tocsin.v1 import cluster_pb2
 
@@ -97,7 +98,11 @@ async def _status(link: Link, metadata: Metadata, timeout: float | None) -> tupl
     link.term = status.term
     if status.leader_id and status.leader_id == status.node_id:
         link.led_at = time.monotonic()
-    return status.leader_id, headers(await call.trailing_metadata()).get(LEADER_ADDRESS, "")
+    found = headers(await call.trailing_metadata())
+    port = found.get(SHARD, "0")
+    # A port that has passed on a pinned call names the leader of its own shard.
+    is_own = dict(metadata).get(SHARD, port) == port
+    return status.leader_id, found.get(LEADER_ADDRESS, "") if is_own else ""
 
 
 def headers(metadata: Any) -> dict[str, str]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
+
 from tocsin._transport.channel import Pool
+from tocsin._transport.directory import pinned
 from tocsin.errors import ApiError, FailedPrecondition
 from tocsin.v1 import cluster_pb2
 
 PAGE_SIZE = 1000
+SHARDS_SCHEMA = 6  # every sharded cluster has at least this one
 
 
 class ServiceCalls:
@@ -16,9 +20,13 @@ class ServiceCalls:
     timeout: float
     _schema = 0  # that every node is known to support
 
+    def _pinned(self, shard: int) -> AbstractContextManager[None]:
+        """Has one shard alone answer the calls that are made in the block."""
+        return pinned(shard)
+
     async def _require_schema(self, schema: int, feature: str) -> None:
         """Raises FailedPrecondition if a node is so old that it would ignore a feature."""
-        if schema <= self._schema:
+        if schema <= self._schema or (schema <= SHARDS_SCHEMA and self._pool.is_sharded):
             return
         request = cluster_pb2.RequireSchemaRequest(schema=schema)
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 from types import GenericAlias, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args, overload
@@ -128,6 +129,9 @@ class Client:
     ) -> None:
         self._async = AsyncClient(endpoints, timeout=timeout, credentials=credentials)
         self._portal = Portal(self._async.close)
+
+    def _pinned(self, shard: int) -> AbstractContextManager[None]:
+        return self._async._pinned(shard)
 
     def __enter__(self) -> Self:
         return self

@@ -1,4 +1,4 @@
-"""Triggers that are outstanding at the same time share one stream to the leader.
+"""Triggers that are outstanding at the same time share one stream to the leader of their shard.
 
 A call of its own costs each side more than the run that it makes; on a stream, what has gathered
 travels together. Owns that stream alone, which is opened when there is something for it and ended
@@ -39,7 +39,7 @@ class Triggers:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._under_way = 0
-        self._line: _Line | None = None
+        self._lines: dict[Pool, _Line] = {}
         self._understood = True  # by the nodes, as far as is known
 
     async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
@@ -49,7 +49,7 @@ class Triggers:
         self._under_way += 1
         try:
             if self._under_way > 1 and self._may_stream(request):
-                line = self._line_on(asyncio.get_running_loop())
+                line = self._line_on(self._pool.for_request(request), asyncio.get_running_loop())
                 outcome = await line.ask(request, within)
             if isinstance(outcome, run_pb2.Run):
                 return outcome
@@ -62,9 +62,10 @@ class Triggers:
 
     async def close(self) -> None:
         """Ends the stream; what is outstanding on it goes on in calls of its own."""
-        line, self._line = self._line, None
-        if line is not None and line.loop is asyncio.get_running_loop():
-            await line.close()
+        lines, self._lines = self._lines, {}
+        for line in lines.values():
+            if line.loop is asyncio.get_running_loop():
+                await line.close()
 
     def _may_stream(self, request: job_pb2.TriggerJobRequest) -> bool:
         """Not a repeat: a call says when it was first sent, and a stream does not."""
@@ -75,10 +76,11 @@ class Triggers:
             and self._pool.begins(request.request_id)
         )
 
-    def _line_on(self, loop: asyncio.AbstractEventLoop) -> _Line:
-        if self._line is None or self._line.over or self._line.loop is not loop:
-            self._line = _Line(self._pool, loop, self._on_old_node)
-        return self._line
+    def _line_on(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Line:
+        line = self._lines.get(pool)
+        if line is None or line.over or line.loop is not loop:
+            line = self._lines[pool] = _Line(pool, loop, self._on_old_node)
+        return line
 
     def _on_old_node(self) -> None:
         self._understood = False

@@ -62,6 +62,11 @@ class Forwarder:
             self._channels[address] = dial(address) if dial else open_channel(address, self._ca)
         return self._channels[address]
 
+    def skip_backoff(self, address: str) -> None:
+        """Drops a channel that failed to connect, and would refuse calls for up to two seconds."""
+        if self.channel(address).get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            del self._channels[address]
+
     async def connect(self, address: str, context: CallContext) -> grpc.aio.Channel:
         """A connected channel to the leader. Raises LeaderUnreachable."""
         channel = self.channel(address)

@@ -1,6 +1,7 @@
 """Adapts gRPC calls to the service layer: admit, decode, route, then encode the result or error.
 
 Every response names the leader in its trailing metadata; streams also do so in initial metadata.
+That is always the leader of this port's shard, whichever shard has answered.
 """
 
 from __future__ import annotations
@@ -23,23 +24,29 @@ from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import ForwardedError, serialize
 from tocsin_node.api.metadata import (
     DETAILS_KEY,
+    INVALID_SHARD,
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
+    OWNER_KEY,
+    SHARD_KEY,
     TERM_KEY,
     Metadata,
     call_context,
 )
 from tocsin_node.api.relay import Relay
 from tocsin_node.service.access.guard import Guard
-from tocsin_node.service.access.redaction import redact
+from tocsin_node.service.access.redaction import redacted
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.service.routing import Router, UnaryHandler
 from tocsin_node.service.status import to_status
+from tocsin_node.shards.errors import for_caller
+from tocsin_node.shards.routing import Routing
 
 Parse = Callable[[bytes], Message]
 
+_HINT_KEYS = (SHARD_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY, TERM_KEY)
 _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
@@ -52,7 +59,9 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         guard: Guard,
         relay: Relay | None = None,
         queue: CallQueue | None = None,
+        shards: Routing | None = None,
     ) -> None:
+        self._shards = shards
         self.on_call: Callable[[], None] = lambda: None
         self._relay = relay
         self._queue = queue
@@ -81,7 +90,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
     def _wrap(self, method: Method, handler: Any) -> grpc.RpcMethodHandler[Any, Any]:
         # Requests stay bytes until the call is admitted. Decoding them here also makes a malformed
         # request INVALID_ARGUMENT, where gRPC would report INTERNAL.
-        parse, encode = handler.request_deserializer, handler.response_serializer
+        parse = handler.request_deserializer
         if handler.unary_unary is not None:
             unary = handler.unary_unary
             if self._queue is not None:
@@ -90,7 +99,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             return grpc.unary_unary_rpc_method_handler(serve, None, serialize)
         if handler.unary_stream is not None:
             serve = self._server_stream(method, handler.unary_stream, parse)
-            return grpc.unary_stream_rpc_method_handler(serve, None, encode)
+            return grpc.unary_stream_rpc_method_handler(serve, None, serialize)
         assert handler.stream_stream is not None, f"{method.name}: client streaming is unsupported"
         serve = self._bidirectional(method, handler.stream_stream, parse)
         return grpc.stream_stream_rpc_method_handler(serve, None, serialize)
@@ -103,10 +112,14 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 if method.permission.public:
                     self._guard.limit_public(len(data), context)
                 request = _decode(parse, data)
-                response = await self._router.route(method, handler, request, context)
+                if self._shards is not None and self._shards.applies(context):
+                    response = await self._shards.route(method, request, context)
+                else:
+                    response = await self._router.route(method, handler, request, context)
             except Exception as error:
                 await self._fail(call, error, method, request)
-            call.set_trailing_metadata(self._leader_metadata())
+            owner = () if context.owner is None else ((OWNER_KEY, str(context.owner)),)
+            call.set_trailing_metadata(self._leader_metadata() + owner)
             return response
 
         return serve
@@ -120,12 +133,13 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 context = await self._admit(method, call, streaming=True)
                 request = _decode(parse, data)
                 self._guard.authorize(method, request, context)
-                async with (
-                    self._guard.stream(method, context),
-                    aclosing(handler(request, context)) as responses,
-                ):
+                responses: AsyncGenerator[Message | bytes, None]
+                if self._shards is None:
+                    responses = redacted(handler(request, context), context)
+                else:
+                    responses = self._shards.stream(method, request, context)
+                async with self._guard.stream(method, context), aclosing(responses):
                     async for response in responses:
-                        redact(response, context.caller)
                         await call.write(response)
             except Exception as error:
                 await self._fail(call, error, method)
@@ -137,7 +151,11 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         self, method: Method, handler: Callable[..., Awaitable[None]], parse: Parse
     ) -> Callable[..., Any]:
         async def serve(frames: AsyncIterable[bytes], call: Any) -> None:
-            await call.send_initial_metadata(self._leader_metadata())
+            # This shard's leader and term mean nothing to a worker whose session is with another.
+            shards, hinted = self._shards, True
+            if shards is not None and shards.is_sharded:
+                hinted = shards.elsewhere(method, call_context(call, streaming=True)) is None
+            await call.send_initial_metadata(self._leader_metadata(hinted=hinted))
             try:
                 context = await self._admit(method, call, streaming=True)
                 self._guard.authorize(method, None, context)
@@ -147,13 +165,15 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                         await handler(_decode_each(parse, frames), context)
             except Exception as error:
                 await self._fail(call, error, method)
-            call.set_trailing_metadata(self._leader_metadata())
+            call.set_trailing_metadata(self._leader_metadata(hinted=hinted))
 
         return serve
 
     async def _admit(self, method: Method, call: Any, *, streaming: bool) -> CallContext:
         context = call_context(call, streaming=streaming)
         self._router.admit(context)
+        if context.shard == INVALID_SHARD:
+            raise RequestError("FIELD_INVALID", f"the metadata {SHARD_KEY} must be a shard's id")
         await self._guard.authenticate(method, context)
         return context
 
@@ -166,29 +186,34 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             passed = error.error
             await call.abort(passed.code(), passed.details() or "", self._passed_metadata(passed))
         refusal = self._router.error_for(error, method, request)
-        self._guard.note_error(method, refusal, call_context(call, streaming=True))
+        context = call_context(call, streaming=True)
+        self._guard.note_error(method, refusal, context)
+        refusal = for_caller(refusal, context)
         await abort(call, refusal, trailing=self._leader_metadata())
 
-    def _leader_metadata(self) -> Metadata:
+    def _leader_metadata(self, *, hinted: bool = True) -> Metadata:
         leader = self._router.leader()
-        if leader is None:
-            return ()
+        shards = self._shards
+        port: Metadata = ()
+        if shards is not None and shards.is_sharded:
+            port = ((SHARD_KEY, str(shards.shard_id)),)
+        if leader is None or not hinted:
+            return port
         leader_id, address = leader
         return (
+            *port,
             (LEADER_ID_KEY, leader_id),
             (LEADER_ADDRESS_KEY, address),
             (TERM_KEY, str(self._router.term)),
         )
 
     def _passed_metadata(self, error: grpc.aio.AioRpcError) -> Metadata:
-        """What a refusal of the leader said; who leads it knows better than this node."""
-        kept = tuple(
-            (key, value)
-            for key, value in error.trailing_metadata() or ()
-            if key in (DETAILS_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY, TERM_KEY)
-        )
-        said = {key for key, _ in kept}
-        return kept + (() if LEADER_ID_KEY in said else self._leader_metadata())
+        """The details of another node's error. Its hints are newer, if it is of the same shard."""
+        said = dict(iter(error.trailing_metadata() or ()))
+        hints = self._leader_metadata()
+        if LEADER_ID_KEY in said and said.get(SHARD_KEY) == dict(hints).get(SHARD_KEY):
+            hints = tuple((key, said[key]) for key in _HINT_KEYS if key in said)
+        return hints + (((DETAILS_KEY, said[DETAILS_KEY]),) if DETAILS_KEY in said else ())
 
 
 async def abort(

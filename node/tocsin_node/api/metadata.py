@@ -15,10 +15,14 @@ LEADER_ID_KEY = "tocsin-leader-id"
 LEADER_ADDRESS_KEY = "tocsin-leader-address"
 TERM_KEY = "tocsin-term"
 RELAY_KEY = "tocsin-relay"  # asks a follower to relay a stream instead of redirecting it
-SHARD_KEY = "tocsin-shard"  # pins a call to one shard
+SHARD_KEY = "tocsin-shard"  # pins a call to one shard; in a response, the shard of the port
+SHARD_AWARE_KEY = "tocsin-shard-aware"  # the caller knows the error reasons of shards
+OWNER_KEY = "tocsin-owner"  # in a response, the shard that owns the request's namespace
 DETAILS_KEY = "grpc-status-details-bin"
 
 Metadata = tuple[tuple[str, str | bytes], ...]
+
+INVALID_SHARD = -1
 
 _SHARD = re.compile(r"[0-9]{1,9}")
 _REQUEST_TIME = re.compile(r"[0-9]{1,15}")
@@ -41,8 +45,10 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.forwarded = True
         elif key == RELAY_KEY:
             context.relay = value == "1"
-        elif key == SHARD_KEY and _SHARD.fullmatch(value):
-            context.shard = int(value)
+        elif key == SHARD_KEY:
+            context.shard = int(value) if _SHARD.fullmatch(value) else INVALID_SHARD
+        elif key == SHARD_AWARE_KEY:
+            context.shard_aware = value == "1"
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
             context.request_time_ms = int(value)
     return context

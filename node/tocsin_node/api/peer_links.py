@@ -86,6 +86,7 @@ class PeerLinks:
         return self._pings[address]
 
     async def _answers(self, address: str) -> bool:
+        self._forwarder.skip_backoff(address)
         ping: Any = self._forwarder.channel(address).unary_unary(PING_PATH)
         try:
             await ping(b"", timeout=PING_TIMEOUT_S)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from typing import Any, TypeVar
 
 import grpc
@@ -25,7 +25,7 @@ from tocsin_node.security.certs import NodeName
 from tocsin_node.security.reloading import NodeCertificates
 from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.methods import Effect, Method
+from tocsin_node.service.methods import Effect, Method, Scope
 from tocsin_node.service.routing import ConnectionLost
 from tocsin_node.service.terms import TermWatch
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, EXECUTE, Procedure, Procedures
@@ -81,8 +81,7 @@ class GrpcPeers:
         self, shard: int, method: Method, request: Message, context: CallContext
     ) -> bytes:
         data, metadata = serialize(request), caller_metadata(context, shard)
-        tried: set[str] = set()
-        problem = "none of its processes answers"
+        tried, problem = self._excluded(shard, method)
         while chosen := await self.links.choose(shard, tried):
             member, address = chosen
             try:
@@ -104,6 +103,41 @@ class GrpcPeers:
                     raise _unavailable(shard, "it did not answer in time") from error
             tried.add(member)
         raise _unavailable(shard, problem)
+
+    async def stream(
+        self, shard: int, method: Method, request: Message, context: CallContext
+    ) -> AsyncGenerator[bytes, None]:
+        excluded, problem = self._excluded(shard, method)
+        if (chosen := await self.links.choose(shard, excluded)) is None:
+            raise _unavailable(shard, problem)
+        address = chosen[1]
+        stub: Any = self._forwarder.channel(address).unary_stream(method.path)
+        call = stub(serialize(request), metadata=caller_metadata(context, shard))
+        try:
+            try:
+                while (frame := await self.links.watch(address, call.read())) is not grpc.aio.EOF:
+                    yield frame
+            except grpc.aio.AioRpcError as error:
+                raise peer_error(error) from error
+        except RequestError as error:
+            if error.reason not in _NOT_SERVING:
+                raise
+            self.links.forget(shard)
+            raise _unavailable(shard, error.message) from error
+        except (ConnectionLost, TimeoutError) as error:
+            self.links.forget(shard)
+            raise _unavailable(
+                shard, f"lost the connection to its process on {chosen[0]}"
+            ) from error
+        finally:
+            call.cancel()
+
+    def _excluded(self, shard: int, method: Method) -> tuple[set[str], str]:
+        """The members that must not get a user's call, and the problem if no other answers."""
+        if method.scope is not Scope.PROCESS:
+            return set(), "none of its processes answers"
+        own = self._leadership.node_id
+        return set(self.addresses(shard)) - {own}, f"its process on {own} does not answer"
 
     async def call(
         self,

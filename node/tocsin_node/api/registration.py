@@ -25,21 +25,33 @@ from tocsin_node.service.services import Services
 from tocsin_node.shards.service import ShardService
 
 
-def register_services(services: Services, shards: ShardService, server: grpc.aio.Server) -> None:
-    """The server must use `RoutingInterceptor`, which gives each handler its `CallContext`."""
-    registrations: tuple[tuple[Callable[[Any, grpc.aio.Server], None], object], ...] = (
-        (job_pb2_grpc.add_JobServiceServicer_to_server, services.jobs),
-        (run_pb2_grpc.add_RunServiceServicer_to_server, services.runs),
-        (log_pb2_grpc.add_LogServiceServicer_to_server, services.logs),
-        (worker_pb2_grpc.add_WorkerServiceServicer_to_server, services.workers),
-        (queue_pb2_grpc.add_QueueServiceServicer_to_server, services.queues),
-        (fence_pb2_grpc.add_FenceServiceServicer_to_server, services.fences),
-        (calendar_pb2_grpc.add_CalendarServiceServicer_to_server, services.calendars),
-        (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
-        (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
-        (overview_pb2_grpc.add_OverviewServiceServicer_to_server, services.overview),
-        (usage_pb2_grpc.add_UsageServiceServicer_to_server, services.usage),
-        (shard_pb2_grpc.add_ShardServiceServicer_to_server, shards),
-    )
-    for add, service in registrations:
+def register_services(
+    services: Services, shards: ShardService, server: grpc.aio.Server
+) -> dict[str, object]:
+    """Returns the services by name.
+
+    The server must use `RoutingInterceptor`, which gives each handler its `CallContext`.
+    """
+    registrations: dict[str, tuple[Callable[[Any, grpc.aio.Server], None], object]] = {
+        "JobService": (job_pb2_grpc.add_JobServiceServicer_to_server, services.jobs),
+        "RunService": (run_pb2_grpc.add_RunServiceServicer_to_server, services.runs),
+        "LogService": (log_pb2_grpc.add_LogServiceServicer_to_server, services.logs),
+        "WorkerService": (worker_pb2_grpc.add_WorkerServiceServicer_to_server, services.workers),
+        "QueueService": (queue_pb2_grpc.add_QueueServiceServicer_to_server, services.queues),
+        "FenceService": (fence_pb2_grpc.add_FenceServiceServicer_to_server, services.fences),
+        "CalendarService": (
+            calendar_pb2_grpc.add_CalendarServiceServicer_to_server,
+            services.calendars,
+        ),
+        "ClusterService": (cluster_pb2_grpc.add_ClusterServiceServicer_to_server, services.cluster),
+        "AccessService": (access_pb2_grpc.add_AccessServiceServicer_to_server, services.access),
+        "OverviewService": (
+            overview_pb2_grpc.add_OverviewServiceServicer_to_server,
+            services.overview,
+        ),
+        "UsageService": (usage_pb2_grpc.add_UsageServiceServicer_to_server, services.usage),
+        "ShardService": (shard_pb2_grpc.add_ShardServiceServicer_to_server, shards),
+    }
+    for add, service in registrations.values():
         add(service, server)
+    return {name: service for name, (_, service) in registrations.items()}

@@ -1,5 +1,7 @@
 """Relays a bidirectional stream to the leader, for a caller that can reach only this node.
 
+A stream for another shard is always relayed, to a process of that shard, which may relay it again.
+
 Frames pass as bytes, one at a time in each direction, so flow control reaches from end to end. The
 relay acknowledges nothing: a lease is renewed, or a report accepted, only by the leader.
 """
@@ -8,27 +10,35 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from typing import Any
 
 import grpc
 
 from tocsin_node.admission import RequestError
-from tocsin_node.api.forwarder import Forwarder, forwarding_error
-from tocsin_node.api.metadata import forwarded_metadata
+from tocsin_node.api.forwarder import CONNECT_TIMEOUT_S, Forwarder, forwarding_error
+from tocsin_node.api.metadata import RELAY_KEY, caller_metadata, forwarded_metadata
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Route
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
 from tocsin_node.service.terms import TermWatch
+from tocsin_node.shards.routing import Routing
 
 RELAYS_MAX = 10_000
 
 
 class Relay:
-    """The streams that one node relays. Each ends with the term in which it began."""
+    """The streams that one node relays. One to its leader ends with the term."""
 
-    def __init__(self, leadership: LeaderStatus, router: Router, forwarder: Forwarder) -> None:
+    def __init__(
+        self,
+        leadership: LeaderStatus,
+        router: Router,
+        forwarder: Forwarder,
+        shards: Routing | None = None,
+    ) -> None:
+        self._shards = shards
         self.count = 0
         self._node_id = leadership.node_id
         self._router = router
@@ -48,17 +58,43 @@ class Relay:
         Raises:
             RequestError, ForwardedError.
         """
+        if (
+            self._shards is not None
+            and (shard := self._shards.elsewhere(method, context)) is not None
+        ):
+            with self._counted():
+                await _to_shard(self._shards, shard, method, frames, write=write, context=context)
+            return True
         if not context.relay or context.forwarded or method.route is not Route.LEADER_STREAM:
             return False
         leader = self._router.leader()
         if leader is None or leader[0] == self._node_id or self._closed:
             return False
+        with self._counted():
+            await self._to_leader(leader, method, frames, write, context)
+        return True
+
+    @contextlib.contextmanager
+    def _counted(self) -> Iterator[None]:
         if self.count >= RELAYS_MAX:
             raise RequestError(
                 "OVERLOADED", f"this node is at its limit of {RELAYS_MAX} relayed streams"
             )
-        leader_id, address = leader
         self.count += 1
+        try:
+            yield
+        finally:
+            self.count -= 1
+
+    async def _to_leader(
+        self,
+        leader: tuple[str, str],
+        method: Method,
+        frames: AsyncIterable[bytes],
+        write: Callable[[bytes], Awaitable[None]],
+        context: CallContext,
+    ) -> None:
+        leader_id, address = leader
         try:
             async with self._terms.until_change():
                 channel = await self._forwarder.connect(address, context)
@@ -76,14 +112,35 @@ class Relay:
                 f"node {self._node_id} stopped relaying to {leader_id}; "
                 "send unacknowledged messages again on a new stream",
             ) from error
-        finally:
-            self.count -= 1
-        return True
 
     def close(self) -> None:
         """Ends all relayed streams, which would otherwise delay shutdown."""
         self._closed = True
         self._terms.interrupt()
+
+
+async def _to_shard(
+    shards: Routing,
+    shard: int,
+    method: Method,
+    frames: AsyncIterable[bytes],
+    *,
+    write: Callable[[bytes], Awaitable[None]],
+    context: CallContext,
+) -> None:
+    metadata = (*caller_metadata(context, context.shard), (RELAY_KEY, "1"))
+    async with shards.until_closed():
+        channel = await shards.peers.connect(shard, min(CONNECT_TIMEOUT_S, context.timeout_s()))
+        stub: Any = channel.stream_stream(method.path, bytes, bytes)
+        try:
+            await _copy(frames, stub(metadata=metadata), write)
+        except ConnectionLost as error:
+            raise RequestError(
+                "OUTCOME_UNKNOWN",
+                f"lost the connection to shard {shard}; "
+                "send unacknowledged messages again on a new stream",
+                detail={"shard": str(shard)},
+            ) from error
 
 
 async def _copy(

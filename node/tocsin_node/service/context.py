@@ -28,6 +28,8 @@ class CallContext:
         forwarded: the call must not be forwarded again. Any caller can set this.
         relay: the caller cannot reach the leader, and asks this node to relay the stream.
         shard: the call is pinned to this shard, which alone must answer it.
+        shard_aware: the caller knows the error reasons of shards.
+        owner: the shard that answered a call for one namespace; set by routing.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
         caller, action: who is calling which method; set by the guard.
@@ -40,6 +42,8 @@ class CallContext:
     cluster_id: str | None = None
     forwarded: bool = False
     relay: bool = False
+    shard_aware: bool = False
+    owner: int | None = None
     authorization: str = field(default="", repr=False)
     peer: Callable[[], str] = str
     caller: Caller = NOBODY

@@ -1,4 +1,4 @@
-"""One row per RPC: its effect, which node handles it, and who may call it. No others are served."""
+"""One row per RPC: its effect, which shard and node handle it, and who may call it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
+from tocsin.v1 import queue_pb2
 from tocsin_node.service.access import permission as p
 from tocsin_node.service.access.caller import Role
 
@@ -30,18 +31,41 @@ class Route(Enum):
     LOCAL_IF_UNNAMED = auto()  # LOCAL if the request names no stored job, otherwise LEADER
 
 
+class Scope(Enum):
+    """Which shard handles a call that is not pinned.
+
+    In every scope, a request that names exactly one namespace goes to that namespace's owner.
+    """
+
+    OWNER = auto()  # a request that names no namespace needs none, and any shard answers it
+    SPANS = auto()  # the receiving node splits the call and merges the responses
+    HOME = auto()
+    SHARD = auto()  # the shard whose port was called
+    PROCESS = auto()  # as SHARD; a pinned call goes to that shard's process on the same member
+
+
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One RPC, named `Service/Method`."""
+    """One RPC, named `Service/Method`. No others are served.
+
+    Attributes:
+        subject: finds the namespaces that a request names, if the permission does not.
+    """
 
     name: str
     effect: Effect
     route: Route
     permission: p.Permission
+    scope: Scope = Scope.OWNER
+    subject: p.Namespaces | None = None
 
     @property
     def path(self) -> str:
         return PATH_PREFIX + self.name
+
+    def namespaces(self, request: Any) -> list[str]:
+        """The distinct namespaces that a request names. They may be invalid."""
+        return list(dict.fromkeys((self.subject or self.permission.namespaces)(request)))
 
     def is_local(self, request: Any) -> bool:
         """Whether any node may handle this request from its own state."""
@@ -52,31 +76,59 @@ class Method:
         return self.route is Route.LOCAL
 
 
+def _of_queue(request: Any) -> list[str]:
+    return [request.name] if request.kind == queue_pb2.QUEUE_KIND_NAMESPACE else []
+
+
+def _of_lease(request: Any) -> list[str]:
+    return p.namespaces_of([request.run], slashes=2)
+
+
 _QUEUE_READER = p.per_item(Role.VIEWER, Role.WORKER, Role.MONITOR)
 
 _ROWS = (
     Method("JobService/CreateJob", Effect.WRITE, Route.LEADER, p.editor(p.of_job)),
     Method("JobService/UpdateJob", Effect.WRITE, Route.LEADER, p.editor(p.of_job)),
     Method("JobService/GetJob", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
-    Method("JobService/ListJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method(
+        "JobService/ListJobs",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
+    ),
     Method("JobService/DeleteJob", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
     Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/TriggerJobLater", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
-    Method("JobService/TriggerJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.OPERATOR)),
     Method(
-        "JobService/StreamTriggers", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.OPERATOR)
+        "JobService/TriggerJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.OPERATOR), Scope.SPANS
+    ),
+    Method(
+        "JobService/StreamTriggers",
+        Effect.WRITE,
+        Route.LEADER_STREAM,
+        p.per_item(Role.OPERATOR),
+        Scope.SPANS,
     ),
     Method(
         "JobService/PreviewFireTimes", Effect.READ, Route.LOCAL_IF_UNNAMED, p.viewer(p.of_preview)
     ),
     Method("JobService/ListOccurrences", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
-    Method("JobService/AuditJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
+    Method(
+        "JobService/AuditJobs",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
+    ),
     Method(
         "JobService/ExplainOccurrence", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
-    Method("JobService/ApplyJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.EDITOR)),
+    Method(
+        "JobService/ApplyJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.EDITOR), Scope.SPANS
+    ),
     Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
@@ -85,28 +137,50 @@ _ROWS = (
         Effect.READ,
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.VIEWER, Role.MONITOR),
+        Scope.SPANS,
+        p.of_parent,
     ),
     Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),
-    Method("RunService/ListRuns", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)),
-    Method("RunService/ExportRuns", Effect.READ, Route.LEADER, p.viewer(p.of_parent)),
-    Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
-    Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs)),
-    Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent)),
+    Method(
+        "RunService/ListRuns",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
+    ),
+    Method("RunService/ExportRuns", Effect.READ, Route.LEADER, p.viewer(p.of_parent), Scope.SPANS),
+    Method("RunService/CancelRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs), Scope.SPANS),
+    Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs), Scope.SPANS),
+    Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent), Scope.SPANS),
     Method(
         "LogService/LocateLog",
         Effect.READ,
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.OPERATOR, Role.WORKER),
+        Scope.OWNER,
+        _of_lease,
     ),
     Method(
-        "OverviewService/GetOverview", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+        "OverviewService/GetOverview",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
     ),
     Method(
-        "OverviewService/GetForecast", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+        "OverviewService/GetForecast",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
     ),
     Method(
-        "OverviewService/SearchJobs", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+        "OverviewService/SearchJobs",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
     ),
     Method(
         "OverviewService/GetTimeline", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
@@ -117,28 +191,55 @@ _ROWS = (
     Method(
         "OverviewService/GetChildGrid", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
-    Method("WorkerService/Session", Effect.WRITE, Route.LEADER_STREAM, p.per_item(Role.WORKER)),
-    Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER),
-    Method("WorkerService/ListHosts", Effect.READ, Route.LEADER, _QUEUE_READER),
-    Method("WorkerService/RemoveHost", Effect.WRITE, Route.LEADER, p.ADMIN),
+    Method(
+        "WorkerService/Session",
+        Effect.WRITE,
+        Route.LEADER_STREAM,
+        p.per_item(Role.WORKER),
+        Scope.HOME,
+    ),
+    Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER, Scope.SPANS),
+    Method("WorkerService/ListHosts", Effect.READ, Route.LEADER, _QUEUE_READER, Scope.SPANS),
+    Method("WorkerService/RemoveHost", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.SPANS),
     Method(
         "WorkerService/DrainWorker",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: request.worker_id),
+        Scope.SPANS,
     ),
-    Method("QueueService/ListQueues", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
-    Method("QueueService/GetQueue", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
-    Method("QueueService/UpdateQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("QueueService/PauseQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("QueueService/ResumeQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("QueueService/DeleteQueue", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("UsageService/ListDemand", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER),
+    Method(
+        "QueueService/ListQueues", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER, Scope.SPANS
+    ),
+    Method(
+        "QueueService/GetQueue",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        _QUEUE_READER,
+        Scope.SPANS,
+        _of_queue,
+    ),
+    Method(
+        "QueueService/UpdateQueue",
+        Effect.WRITE,
+        Route.LEADER,
+        p.ADMIN,
+        Scope.HOME,
+        lambda request: _of_queue(request.queue),
+    ),
+    Method("QueueService/PauseQueue", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME, _of_queue),
+    Method("QueueService/ResumeQueue", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME, _of_queue),
+    Method("QueueService/DeleteQueue", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME, _of_queue),
+    Method(
+        "UsageService/ListDemand", Effect.READ, Route.LOCAL_IF_STALE_OK, _QUEUE_READER, Scope.SPANS
+    ),
     Method(
         "UsageService/ListUsage",
         Effect.READ,
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.VIEWER, Role.MONITOR),
+        Scope.SPANS,
+        p.of_parent,
     ),
     Method("CalendarService/CreateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
     Method("CalendarService/UpdateCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_calendar)),
@@ -146,75 +247,96 @@ _ROWS = (
         "CalendarService/GetCalendar", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)
     ),
     Method(
-        "CalendarService/ListCalendars", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_parent)
+        "CalendarService/ListCalendars",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
     ),
     Method("CalendarService/DeleteCalendar", Effect.WRITE, Route.LEADER, p.editor(p.of_name)),
     Method("CalendarService/PreviewCalendar", Effect.READ, Route.LEADER, p.viewer(p.of_name)),
-    Method("FenceService/AdvanceFence", Effect.WRITE, Route.LEADER, p.per_item(Role.WORKER)),
+    Method(
+        "FenceService/AdvanceFence",
+        Effect.WRITE,
+        Route.LEADER,
+        p.per_item(Role.WORKER),
+        Scope.OWNER,
+        _of_lease,
+    ),
     Method(
         "FenceService/GetFence",
         Effect.READ,
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.VIEWER, Role.WORKER),
+        Scope.HOME,
     ),
-    Method("ClusterService/GetStatus", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method("ClusterService/GetStatus", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.PROCESS),
     Method(
         "ClusterService/TransferLeadership",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: request.target_id),
+        Scope.SHARD,
     ),
-    Method("ClusterService/RequireSchema", Effect.READ, Route.LEADER, p.ANY_TOKEN),
-    Method("ClusterService/ListEndpoints", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
-    Method("ClusterService/ListMembers", Effect.READ, Route.LEADER, p.MONITOR),
-    Method("ClusterService/AddMember", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("ClusterService/RemoveMember", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("ClusterService/StreamSnapshot", Effect.READ, Route.LOCAL, p.BACKUP),
+    Method("ClusterService/RequireSchema", Effect.READ, Route.LEADER, p.ANY_TOKEN, Scope.SHARD),
+    Method("ClusterService/ListEndpoints", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
+    Method("ClusterService/ListMembers", Effect.READ, Route.LEADER, p.MONITOR, Scope.HOME),
+    Method("ClusterService/AddMember", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("ClusterService/RemoveMember", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("ClusterService/StreamSnapshot", Effect.READ, Route.LOCAL, p.BACKUP, Scope.PROCESS),
     Method(
         "ClusterService/TrustClock",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: request.node_id),
+        Scope.HOME,
     ),
-    Method("ClusterService/GetDiagnostics", Effect.READ, Route.LOCAL, p.MONITOR),
-    Method("ClusterService/GetTzdata", Effect.READ, Route.LEADER, p.MONITOR),
-    Method("ClusterService/PreviewTzdata", Effect.READ, Route.LEADER, p.ADMIN),
-    Method("ClusterService/ApplyTzdata", Effect.WRITE, Route.LEADER, p.recorded_admin()),
-    Method("AccessService/WhoAmI", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
-    Method("AccessService/ApplyAccess", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER),
-    Method("AccessService/ListAccess", Effect.READ, Route.LEADER, p.ADMIN_OR_OWNER),
-    Method("AccessService/PlanAccess", Effect.READ, Route.LEADER, p.ADMIN),
-    Method("AccessService/RevokeToken", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER),
-    Method("AccessService/OpenSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
-    Method("AccessService/CloseSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN),
-    Method("AccessService/ListAccessEvents", Effect.READ, Route.LOCAL_IF_STALE_OK, p.ADMIN),
-    Method("AccessService/SignIn", Effect.WRITE, Route.LEADER, p.PUBLIC),
-    Method("AccessService/ListIssuers", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
-    Method("AccessService/ListSessions", Effect.READ, Route.LEADER, p.ADMIN),
-    Method("AccessService/EndSessions", Effect.WRITE, Route.LEADER, p.ADMIN),
-    Method("ShardService/AddShard", Effect.WRITE, Route.LEADER, p.recorded_admin()),
+    Method("ClusterService/GetDiagnostics", Effect.READ, Route.LOCAL, p.MONITOR, Scope.PROCESS),
+    Method("ClusterService/GetTzdata", Effect.READ, Route.LEADER, p.MONITOR, Scope.HOME),
+    Method("ClusterService/PreviewTzdata", Effect.READ, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method(
+        "ClusterService/ApplyTzdata", Effect.WRITE, Route.LEADER, p.recorded_admin(), Scope.HOME
+    ),
+    Method("AccessService/WhoAmI", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
+    Method("AccessService/ApplyAccess", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
+    Method("AccessService/ListAccess", Effect.READ, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
+    Method("AccessService/PlanAccess", Effect.READ, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("AccessService/RevokeToken", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
+    Method("AccessService/OpenSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN, Scope.HOME),
+    Method("AccessService/CloseSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN, Scope.HOME),
+    Method(
+        "AccessService/ListAccessEvents", Effect.READ, Route.LOCAL_IF_STALE_OK, p.ADMIN, Scope.SPANS
+    ),
+    Method("AccessService/SignIn", Effect.WRITE, Route.LEADER, p.PUBLIC, Scope.HOME),
+    Method("AccessService/ListIssuers", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
+    Method("AccessService/ListSessions", Effect.READ, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("AccessService/EndSessions", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("ShardService/AddShard", Effect.WRITE, Route.LEADER, p.recorded_admin(), Scope.HOME),
     Method(
         "ShardService/RemoveShard",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: f"shard {request.id}"),
+        Scope.HOME,
     ),
-    Method("ShardService/ListShards", Effect.READ, Route.LOCAL, p.MONITOR),
+    Method("ShardService/ListShards", Effect.READ, Route.LOCAL, p.MONITOR, Scope.SHARD),
     Method(
         "ShardService/MoveNamespaces",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: f"to {request.target}: {' '.join(request.namespaces)}"),
+        Scope.HOME,
     ),
-    Method("ShardService/ListMoves", Effect.READ, Route.LEADER, p.MONITOR),
+    Method("ShardService/ListMoves", Effect.READ, Route.LEADER, p.MONITOR, Scope.HOME),
     Method(
         "ShardService/AbortMove",
         Effect.WRITE,
         Route.LEADER,
         p.recorded_admin(lambda request: f"move {request.id}"),
+        Scope.HOME,
     ),
-    Method("ShardService/PlanBalance", Effect.READ, Route.LEADER, p.MONITOR),
-    Method("ShardService/GetDirectory", Effect.READ, Route.LOCAL, p.ANY_TOKEN),
+    Method("ShardService/PlanBalance", Effect.READ, Route.LEADER, p.MONITOR, Scope.HOME),
+    Method("ShardService/GetDirectory", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
 )
 
 METHODS: Mapping[str, Method] = {method.path: method for method in _ROWS}

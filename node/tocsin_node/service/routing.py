@@ -138,7 +138,7 @@ class Router:
                 detail={"term": str(self._leadership.term)},
             ) from error
         except ConnectionLost as error:
-            raise _interrupted(method, request, leader_id) from error
+            raise interrupted(method, request, leader_id) from error
 
     @property
     def term(self) -> int:
@@ -171,7 +171,7 @@ class Router:
         return leader_id
 
 
-def _interrupted(method: Method, request: Message, leader_id: str) -> RequestError:
+def interrupted(method: Method, request: Message, leader_id: str) -> RequestError:
     lost = f"lost the connection to leader {leader_id}"
     if method.effect is Effect.READ:
         return RequestError("NO_LEADER", f"{lost}; retry")

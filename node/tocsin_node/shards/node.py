@@ -10,6 +10,7 @@ from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
+from tocsin_node.shards.routing import Routing
 from tocsin_node.shards.service import ShardService
 
 
@@ -23,6 +24,8 @@ class ShardNode:
         self.peers = peers
         self.procedures = procedures
         self.service = ShardService()
+        self.routing = Routing(self.replica, peers, procedures)
+        self.service.implement("GetDirectory", self.routing.directory.get)
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -102,6 +102,11 @@ class Peers(Protocol):
         self, shard: int, method: Method, request: Message, context: CallContext
     ) -> bytes:
         """Makes a user's unary call, pinned to the shard. Returns the serialized response."""
+
+    def stream(
+        self, shard: int, method: Method, request: Message, context: CallContext
+    ) -> AsyncGenerator[bytes, None]:
+        """As `forward`, for a server stream."""
 
     async def connect(self, shard: int, timeout_s: float = CALL_TIMEOUT_S) -> Any:
         """A gRPC channel to a process of the shard that answers."""

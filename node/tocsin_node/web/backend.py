@@ -108,6 +108,8 @@ class Backend:
 class _SharedPool(Pool):
     """A pool whose calls carry the current user's token."""
 
+    calls_owners = False
+
     def __init__(self, settings: Settings, slots: Turns) -> None:
         super().__init__(Nodes(settings.endpoints, cluster_id=settings.cluster_id), queued=False)
         self.tells = False

@@ -8,6 +8,10 @@ After a later one grpc would hang in the child, so that is refused.
 The leader's address may be unreachable from here, for example behind a load balancer. A hint is
 therefore followed only once its channel is connected. Until then the node that gave the hint
 forwards calls and relays streams.
+
+On a sharded cluster, the pool with the configured endpoints passes a call for one namespace to a
+pool for the owning shard. That pool uses the shard's own ports while they can be reached, and
+otherwise the configured endpoints.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ import os
 import random
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -36,13 +40,22 @@ from tocsin._transport.channel._grpc import (
 )
 from tocsin._transport.channel._status import refuse_too_large, with_details, with_error_details
 from tocsin._transport.channel._stream import SessionStream, TriggerStream
+from tocsin._transport.directory import OWNER, PINNED, SHARD, SHARD_AWARE, Directory, namespace_of
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
-from tocsin._transport.search import LEADER_ADDRESS, LEADER_ID, TERM, find_successor, headers
+from tocsin._transport.search import (
+    LEADER_ADDRESS,
+    LEADER_ID,
+    TERM,
+    Metadata,
+    find_successor,
+    headers,
+)
 from tocsin.errors import ApiError
 from tocsin.v1 import (
     cluster_pb2,
+    shard_pb2,
 )
 
 if TYPE_CHECKING:
@@ -55,6 +68,8 @@ DOWNLOAD_SILENCE_MAX = 600.0  # seconds; a node writes all of a backup before it
 STREAM_SILENCE_MAX = 12.0  # seconds; a watch sends something at least every 5
 WATCH_HEARTBEAT = 2.0  # seconds between the messages of an idle watch
 HINT_CONNECT_WITHIN = 0.25  # seconds to wait for a connection to a newly named leader
+LOOKUP_HEAD_START = 0.2  # seconds for a shard to answer a lookup before the next is asked too
+LOOKUP_WITHIN = 2.0  # seconds
 
 OPENINGS_MAX = 16
 SENT_MAX = 10_000  # changes whose first time is remembered
@@ -67,6 +82,10 @@ _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
 
 
+class _Rerouted(Exception):
+    """The next try of a call belongs in another pool."""
+
+
 class Pool:
     """The nodes of one cluster, as one caller of them all.
 
@@ -76,6 +95,8 @@ class Pool:
         dial: makes a channel to an address; None: over the network.
         queued: whether to bound the calls in flight. False for a caller that does so itself.
     """
+
+    calls_owners = True  # if False, nodes forward calls to the shards that own their namespaces
 
     def __init__(
         self,
@@ -112,6 +133,68 @@ class Pool:
         self._silent: set[str] = set()
         self._removed: set[str] = set()  # former members, which are tried last
         self._discovery: discovery.Discovery | None = None
+        self._port_shard: int | None = None  # of the endpoint that answered last, if sharded
+        self._directory = Directory()
+        self._shard_pools: dict[tuple[int, bool], Pool] = {}  # by shard, and whether it pins
+        # Set in a pool for one shard.
+        self._root: Pool | None = None
+        self._shard: int | None = None
+        self._pins = False
+        self._members: Mapping[str, str] | None = None  # as last taken from the directory
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether a response has shown that the cluster has shards."""
+        return (self._root or self)._port_shard is not None
+
+    def for_shard(self, shard: int) -> Pool:
+        """The pool whose calls and streams are pinned to a shard. It closes with this one."""
+        return (self._root or self)._shard_pool(shard, pins=True)
+
+    def for_request(self, request: Any) -> Pool:
+        """The pool that is best placed to send a request, as far as is known."""
+        root = self._root or self
+        if self._pins:
+            return root.for_shard(cast("int", self._shard))
+        if (shard := PINNED.get()) is not None:
+            return root.for_shard(shard)
+        if root._port_shard is None:
+            return root
+        shard = root._directory.owner(namespace_of(request))
+        return root if shard is None else root._shard_pool(shard, pins=False)
+
+    async def directory(self, namespaces: Sequence[str] = ()) -> shard_pb2.GetDirectoryResponse:
+        """Asks for the shards and some owners. Any shard may answer, so home is not needed."""
+        root = self._root or self
+        request = shard_pb2.GetDirectoryRequest(namespaces=namespaces)
+        others = [shard for shard in root._directory.addresses if shard != root._port_shard]
+
+        async def ask(shard: int | None, delay: float) -> shard_pb2.GetDirectoryResponse:
+            await asyncio.sleep(delay)
+            pool = root if shard is None else root.for_shard(shard)
+            return await pool._call(
+                lambda s: s.shards.GetDirectory, request, within=LOOKUP_WITHIN, lookup=True
+            )
+
+        tasks = [
+            asyncio.create_task(ask(shard, number * LOOKUP_HEAD_START))
+            for number, shard in enumerate([None, *others[:2]])
+        ]
+        try:
+            for answer in asyncio.as_completed(tasks):
+                with contextlib.suppress(ApiError):
+                    found = await answer
+                    break
+            else:
+                found = tasks[0].result()  # raises its error
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        root._directory.update(found)
+        for pool in root._shard_pools.values():
+            pool._follow_directory()
+        return found
 
     async def call(
         self,
@@ -138,11 +221,47 @@ class Pool:
                 DeadlineExceeded or OutcomeUnknown when time is up.
         """
         refuse_too_large(request)
+        since = time.monotonic() if since is None else since
+        pool = self
+        if node is None and failed is None:
+            pool = await self._locate(request, within)
+        elif node is None or PINNED.get() is not None:
+            pool = self.for_request(request)
+        if node is not None and pool is not self:
+            node = await pool._way_to(node)
+        retry = Retry(self._uniform)
+        while True:
+            try:
+                return await pool._call(
+                    method,
+                    request,
+                    within=within,
+                    node=node,
+                    since=since,
+                    failed=failed,
+                    retry=retry,
+                )
+            except _Rerouted:
+                pool, failed = self.for_request(request), None
+
+    async def _call(
+        self,
+        method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Resp]],
+        request: _Req,
+        *,
+        within: float,
+        node: str | None = None,
+        since: float | None = None,
+        failed: Failure | None = None,
+        retry: Retry | None = None,
+        lookup: bool = False,
+    ) -> _Resp:
+        """As `call`, in this pool. A `lookup` neither waits behind other calls nor is rerouted."""
         deadline = (time.monotonic() if since is None else since) + within
         self._check_owner()
-        queue = self._queue if node is None else None
+        queue = self._queue if node is None and not lookup else None
         entered: float | None = None
-        retry = Retry(self._uniform)
+        retry = retry or Retry(self._uniform)
         avoid: str | None = None
         try:
             while True:
@@ -157,6 +276,8 @@ class Pool:
                 else:
                     result, failed = failed, None
                 again = retry.next(result) if isinstance(result, Failure) and not node else None
+                if self._pins and isinstance(result, Failure) and result.reason == "WRONG_SHARD":
+                    again = None
                 if queue is not None:
                     queue.failure = retry.failures[-1] if again else None
                 if not isinstance(result, Failure):
@@ -172,7 +293,11 @@ class Pool:
                 if time.monotonic() + again.pause >= deadline:
                     break
                 avoid = self.take_hint(result, again)
+                if not lookup:
+                    self._doubt(request)
                 await asyncio.sleep(again.pause)
+                if not lookup and self.for_request(request) is not self:
+                    raise _Rerouted
         finally:
             if queue is not None and entered is not None:
                 queue.leave()
@@ -201,15 +326,18 @@ class Pool:
         started = False
         retry = Retry(self._uniform)
         avoid: str | None = None
+        pool = await self._locate(request(), within) if self.is_sharded else self
         while True:
-            target = await self.choose(avoid)
+            asked = request()
+            pool = pool.for_request(asked)
+            target = await pool.choose(avoid)
             first_within = (
                 STREAM_SILENCE_MAX
                 if started
                 else max(0.05, min(_retry.TRY_TIMEOUT, deadline - time.monotonic()))
             )
-            link = self._link(target)
-            call = method(link.stubs)(request(), metadata=self._metadata())
+            link = pool._link(target)
+            call = method(link.stubs)(asked, metadata=pool._call_metadata())
             link.calls += 1
             expected_in = 0.0
             try:
@@ -218,10 +346,10 @@ class Pool:
                     async with asyncio.timeout(first_within), link.waiting(expected_in):
                         message = await call.read()
                     if message is grpc.aio.EOF:
-                        failure = self._failure(target, "UNAVAILABLE", "the node ended the stream")
+                        failure = pool._failure(target, "UNAVAILABLE", "the node ended the stream")
                         break
                     if not started or retry.failures:
-                        self._learn_from(link, await call.initial_metadata())
+                        pool._learn_from(link, await call.initial_metadata())
                     started, first_within = True, STREAM_SILENCE_MAX
                     expected_in = WATCH_HEARTBEAT
                     retry.succeeded()
@@ -230,11 +358,11 @@ class Pool:
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():
                     raise asyncio.CancelledError from error  # the read was cancelled, not broken
-                failure = self._decode(target, error)
+                failure = pool._decode(target, error)
             except TimeoutError:
-                failure = self._failure(target, "DEADLINE_EXCEEDED", "the node stopped responding")
+                failure = pool._failure(target, "DEADLINE_EXCEEDED", "the node stopped responding")
             except Superseded:
-                failure = self._superseded(target)
+                failure = pool._superseded(target)
             finally:
                 link.calls -= 1
                 call.cancel()
@@ -244,7 +372,8 @@ class Pool:
             if not started and time.monotonic() + again.pause >= deadline:
                 what = _method_name(request())
                 raise _retry.out_of_time(retry.failures, what=what, timeout=within, request_id=None)
-            avoid = self.take_hint(failure, again)
+            avoid = pool.take_hint(failure, again)
+            pool._doubt(asked)
             await asyncio.sleep(again.pause)
 
     def openings(self) -> asyncio.Semaphore:
@@ -264,8 +393,10 @@ class Pool:
         Raises:
             ApiError: the node refused, broke off, or fell silent.
         """
-        link = self._link(node)
-        call = method(link.stubs)(request, metadata=self._metadata())
+        pool = self if PINNED.get() is None else self.for_request(request)
+        node = node if pool is self else await pool._way_to(node)
+        link = pool._link(node)
+        call = method(link.stubs)(request, metadata=pool._call_metadata())
         link.calls += 1
         failure: Failure | None = None
         try:
@@ -276,9 +407,9 @@ class Pool:
                     return
                 yield cast("_Resp", message)
         except grpc.aio.AioRpcError as error:
-            failure = self._decode(node, error)
+            failure = pool._decode(node, error)
         except TimeoutError:
-            failure = self._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
+            failure = pool._failure(node, "DEADLINE_EXCEEDED", "the node stopped responding")
         finally:
             link.calls -= 1
             call.cancel()
@@ -299,6 +430,8 @@ class Pool:
             within: seconds that the caller has left; at most half are spent waiting.
         """
         self._check_owner()
+        if self._root is not None and not self._members and self.is_sharded:
+            self._root._directory.refresh(self.directory)
         while unused := next((link for link in self._retired if not link.calls), None):
             self._retired.remove(unused)
             await unused.stubs.channel.close()
@@ -326,6 +459,8 @@ class Pool:
             if name not in self._learned or self._link(name).is_connected()
         ]
         names = [name for name in usable if name not in self._silent | self._removed] or usable
+        if self._members:  # a shard's own ports, rather than those that forward to them
+            names = [name for name in names if name in self._members] or names
         for _ in names:
             self._turn = (self._turn + 1) % len(names)
             if names[self._turn] != avoid:
@@ -371,6 +506,9 @@ class Pool:
 
     async def close(self) -> None:
         """Closes the channels that belong to the running loop; the pool may be used again."""
+        await self._directory.close()
+        for pool in list(self._shard_pools.values()):
+            await pool.close()
         links = [*self._links.values(), *self._retired]
         self._links, self._retired = {}, []
         if self._owner == (os.getpid(), asyncio.get_running_loop()):
@@ -379,6 +517,81 @@ class Pool:
                 await lookups.close()
             for link in links:
                 await link.stubs.channel.close()
+
+    def _shard_pool(self, shard: int, *, pins: bool) -> Pool:
+        if not pins and shard == self._port_shard:
+            return self
+        pool = self._shard_pools.get((shard, pins))
+        if pool is None:
+            nodes = Nodes({}, cluster_id=self._cluster_id, credentials=self.credentials)
+            pool = self._shard_pools[shard, pins] = Pool(
+                nodes,
+                uniform=self._uniform,
+                dial=self._dial_address,
+                queued=self._queued,
+                wall_ms=self._wall_ms,
+            )
+            pool._root, pool._shard, pool._pins = self, shard, pins
+            pool._sent, pool._uses_file_endpoints, pool.tells = self._sent, False, False
+            pool._follow_directory()
+        return pool
+
+    def _follow_directory(self) -> None:
+        """Takes the shard's addresses, and the configured endpoints, which go by address here."""
+        root, shard = cast("Pool", self._root), cast("int", self._shard)
+        for name, address in root.nodes.items():
+            self.nodes[address] = address
+            if name in root._learned:
+                self._learned.add(address)
+        members = root._directory.addresses.get(shard)
+        if members and members != self._members:
+            self._members = members
+            self.nodes.update(members)
+            self._learned.update(members)
+            if self.leader is None:  # a guess, so that `choose` waits for a direct connection
+                self.learn(*next(iter(members.items())))
+                self._informant = None
+
+    async def _way_to(self, node: str) -> str:
+        """In a shard's pool: a member's process of the shard, or else its configured endpoint."""
+        root = cast("Pool", self._root)
+        if node in self.nodes:
+            await self._link(node).connect(HINT_CONNECT_WITHIN)
+            if node not in root.nodes or self._link(node).is_connected():
+                return node
+        address = self.nodes[root.nodes[node]] = root.nodes[node]
+        return address
+
+    async def _locate(self, request: Any, within: float) -> Pool:
+        """As `for_request`, after looking up a namespace that is used for the first time."""
+        if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
+            namespace = namespace_of(request)
+            if namespace and not self._directory.knows(namespace):
+                await self._directory.learn(self.directory, namespace, min(within / 4, 1.0))
+        return self.for_request(request)
+
+    def _doubt(self, request: Any) -> None:
+        """After a failure, checks whether the namespace has another owner by now."""
+        root = self._root or self
+        if root._port_shard is not None and root.calls_owners:
+            root._directory.refresh(root.directory, namespace_of(request))
+
+    def _learn_shards(self, found: Mapping[str, str], request: Any = None) -> None:
+        """Takes what the metadata of a response says about shards."""
+        root = self._root or self
+        if not found.get(SHARD, "").isdecimal():
+            return
+        if self is root or root._port_shard is None:
+            root._port_shard = int(found[SHARD])
+        if not root.calls_owners:
+            return
+        shard = int(found[SHARD])
+        if request is not None and found.get(OWNER, "").isdecimal():
+            shard = int(found[OWNER])
+            if namespace := namespace_of(request):
+                root._directory.note_owner(namespace, shard)
+        if shard not in root._directory.addresses:
+            root._directory.refresh(root.directory)
 
     def _check_owner(self) -> None:
         owner = (os.getpid(), asyncio.get_running_loop())
@@ -496,12 +709,13 @@ class Pool:
             call = method(link.stubs)(
                 request,
                 timeout=max(within, 0.001),
-                metadata=(*self._metadata(), *self._first_sent(request)),
+                metadata=(*self._call_metadata(), *self._first_sent(request)),
             )
             async with link.waiting(limited=True) if watched else contextlib.nullcontext():
                 response = await call
             link.succeeded()
-            self._learn_from(link, await call.initial_metadata(), await call.trailing_metadata())
+            sources = await call.initial_metadata(), await call.trailing_metadata()
+            self._learn_from(link, *sources, request=request)
         except grpc.aio.AioRpcError as error:
             return self._decode(node, error)
         except Superseded:
@@ -514,10 +728,19 @@ class Pool:
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         """The token, and the cluster id, so that a node of another cluster refuses the call."""
-        cluster = () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
+        cluster: Metadata = () if self._cluster_id is None else ((_CLUSTER_ID, self._cluster_id),)
+        if self._shard is not None:
+            cluster += ((SHARD, str(self._shard)),)
         if self._in_use is None or not self._in_use.token:
             return cluster
         return (*cluster, ("authorization", f"Bearer {self._in_use.token}"))
+
+    def _call_metadata(self) -> Metadata:
+        """For a user's call. Unless it is pinned, any node may pass it on to another shard."""
+        metadata = self._metadata()
+        if self._pins or not self.is_sharded:
+            return metadata
+        return (*(each for each in metadata if each[0] != SHARD), (SHARD_AWARE, "1"))
 
     def _first_sent(self, request: object) -> tuple[tuple[str, str], ...]:
         """When a change was first sent, so that the cluster never takes an old one for a new one.
@@ -558,8 +781,12 @@ class Pool:
                 self.learn(leader_id, failure.metadata.get("leader_address", ""), failure.node)
         return failure.node
 
-    def _learn_from(self, link: Link, *sources: Any) -> None:
+    def _learn_from(self, link: Link, *sources: Any, request: Any = None) -> None:
         for found in map(headers, sources):
+            if SHARD in found:
+                self._learn_shards(found, request)
+            if self._shard is not None and found.get(SHARD, "0") != str(self._shard):
+                continue  # the leader and term are those of another shard
             if leader_id := found.get(LEADER_ID):
                 if found.get(TERM, "").isdecimal():
                     link.term = int(found[TERM])
@@ -571,6 +798,7 @@ class Pool:
         return replace(self._failure(node, "DEADLINE_EXCEEDED", message), superseded=True)
 
     def _decode(self, node: str, error: grpc.aio.AioRpcError) -> Failure:
+        self._learn_shards(headers(error.trailing_metadata()))
         failure = self._failure(node, error.code().name, error.details() or "")
         return with_error_details(failure, error)
 

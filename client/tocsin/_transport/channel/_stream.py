@@ -37,7 +37,7 @@ class Stream(Generic[_Req, _Resp]):
         self._pool = pool
         self._link = pool._link(node)
         relay = ((_RELAY, "1"),) if self._relayed else ()
-        self._call = method(self._link.stubs)(metadata=(*pool._metadata(), *relay))
+        self._call = method(self._link.stubs)(metadata=(*pool._call_metadata(), *relay))
         self._link.calls += 1
         self._open = True
         self._answered = False

@@ -65,27 +65,27 @@ def recorded_admin(target: Callable[[Any], str] = lambda request: "") -> Permiss
 
 
 def of_name(request: Any) -> list[str]:
-    return _namespaces([request.name])
+    return namespaces_of([request.name])
 
 
 def of_job(request: Any) -> list[str]:
-    return _namespaces([request.job.name])
+    return namespaces_of([request.job.name])
 
 
 def of_calendar(request: Any) -> list[str]:
-    return _namespaces([request.calendar.name])
+    return namespaces_of([request.calendar.name])
 
 
 def of_preview(request: Any) -> list[str]:
-    return _namespaces([request.name, *request.exclusions])
+    return namespaces_of([request.name, *request.exclusions])
 
 
 def of_run(request: Any) -> list[str]:
-    return _namespaces([request.name], slashes=2)
+    return namespaces_of([request.name], slashes=2)
 
 
 def of_runs(request: Any) -> list[str]:
-    return _namespaces(request.names, slashes=2) + of_parent(request)
+    return namespaces_of(request.names, slashes=2) + of_parent(request)
 
 
 def of_parent(request: Any) -> list[str]:
@@ -93,7 +93,7 @@ def of_parent(request: Any) -> list[str]:
     return [namespace_of(request.parent)] if request.parent else []
 
 
-def _namespaces(names: Iterable[str], slashes: int = 1) -> list[str]:
+def namespaces_of(names: Iterable[str], slashes: int = 1) -> list[str]:
     """A name with fewer slashes than a full one is in the default namespace."""
     return [
         namespace_of(name) if name.count("/") >= slashes else DEFAULT_NAMESPACE

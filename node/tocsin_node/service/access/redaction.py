@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
 from google.protobuf.message import Message
 
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.context import CallContext
 
 
 def redact(response: Message, caller: Caller) -> None:
     """Changes the response in place. Finds jobs and runs at any depth, so new RPCs are covered."""
     if not caller.has(Role.OPERATOR) and caller.scopes[Role.VIEWER] != caller.scopes[Role.OPERATOR]:
         _walk(response, caller)
+
+
+async def redacted(
+    responses: AsyncGenerator[Message, None], context: CallContext
+) -> AsyncGenerator[Message, None]:
+    async with aclosing(responses):
+        async for response in responses:
+            redact(response, context.caller)
+            yield response
 
 
 def _walk(message: object, caller: Caller) -> None:

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import logging
 from collections.abc import AsyncIterable, Iterable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -48,6 +48,16 @@ Trigger = (
 )
 
 
+class TriggerRouter(Protocol):
+    """Takes the messages of trigger streams on a sharded cluster."""
+
+    def applies(self, context: CallContext) -> bool: ...
+
+    async def trigger(
+        self, request: job_pb2.StreamTriggersRequest, context: CallContext
+    ) -> job_pb2.StreamTriggersResponse: ...
+
+
 class Triggers(ServiceBase):
     """The part of JobService that triggers runs.
 
@@ -60,6 +70,7 @@ class Triggers(ServiceBase):
         self, replica: Replica, queue: CallQueue, proposer: Proposer | None = None
     ) -> None:
         super().__init__(replica)
+        self.router: TriggerRouter | None = None
         self._queue = queue
         self._proposer = proposer or replica
         self._streams: set[asyncio.Task[Any]] = set()  # who serves them
@@ -185,6 +196,16 @@ class Triggers(ServiceBase):
         self, request: job_pb2.StreamTriggersRequest, context: CallContext, turn: asyncio.Lock
     ) -> None:
         """Makes the runs of one message of a stream, and says what became of each."""
+        if self.router is not None and self.router.applies(context):
+            response = await self.router.trigger(request, context)
+        else:
+            response = await self._response(request, context)
+        async with turn:
+            await context.write(response)
+
+    async def _response(
+        self, request: job_pb2.StreamTriggersRequest, context: CallContext
+    ) -> job_pb2.StreamTriggersResponse:
         triggers = request.triggers
         ids = [each.request_id for each in triggers]
         response = job_pb2.StreamTriggersResponse(seq=request.seq)
@@ -199,8 +220,7 @@ class Triggers(ServiceBase):
             self._tell(response.results, [refusal] * len(triggers))
         else:
             self._tell(response.results, made)
-        async with turn:
-            await context.write(response)
+        return response
 
     async def _trigger(
         self,

@@ -61,7 +61,7 @@ class JobService:
         self.GetBackfill = backfills.GetBackfill
         self.CancelBackfill = backfills.CancelBackfill
 
-        triggers = Triggers(replica, queue, proposer)
+        self.triggers = triggers = Triggers(replica, queue, proposer)
         self.TriggerJob = triggers.TriggerJob
         self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs
