@@ -30,6 +30,7 @@ from tocsin_node.core.model import (
     ScopeKind,
     ZoneRules,
 )
+from tocsin_node.core.movement import ExclusiveKind, MoveState
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.sharding import Shard, ShardState
 
@@ -836,6 +837,39 @@ class OpenQueue(ShardCommand, frozen=True, tag=138):
     namespace: str | None = None  # empty: nobody uses the queue
 
 
+class BeginExclusive(ShardCommand, frozen=True, tag=155):
+    """Keeps moves, tzdata updates, backups and removals from starting, until it ends or lapses."""
+
+    kind: ExclusiveKind
+    holder: str
+    timeout_ms: int
+
+
+class EndExclusive(ShardCommand, frozen=True, tag=156):
+    kind: ExclusiveKind
+    holder: str
+
+
+class BeginMove(ShardCommand, frozen=True, tag=157):
+    """Records a move at home. The index of its entry is the epoch of all its steps."""
+
+    namespaces: tuple[str, ...]
+    source: int
+    target: int
+    force: bool = False
+    ties: tuple[tuple[str, str], ...] = ()
+    job_count: int = 0
+
+
+class ReportMove(ShardCommand, frozen=True, tag=158):
+    """Records at home what the source has decided."""
+
+    epoch: int
+    state: MoveState
+    message: str
+    ended: bool
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -906,6 +940,10 @@ AnyCommand = (
     | CloseQueue
     | OpenQueue
     | SetShards
+    | BeginExclusive
+    | EndExclusive
+    | BeginMove
+    | ReportMove
     | RecordOldWorkers
     | CopyRows
     | CopyChecked

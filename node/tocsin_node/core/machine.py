@@ -31,7 +31,9 @@ from tocsin_node.core.command import (
     ApplyJobs,
     BackfillRuns,
     BeginBackfill,
+    BeginExclusive,
     BeginIncarnation,
+    BeginMove,
     BeginTerm,
     BeginTzdata,
     CancelDeleted,
@@ -51,6 +53,7 @@ from tocsin_node.core.command import (
     EnableAuth,
     EndBackfill,
     EndChildren,
+    EndExclusive,
     EndSessions,
     EndWide,
     Expire,
@@ -78,6 +81,7 @@ from tocsin_node.core.command import (
     ReplanJob,
     ReplanZones,
     ReportAlarms,
+    ReportMove,
     RerunTimes,
     ResumeJob,
     RetryRuns,
@@ -98,6 +102,7 @@ from tocsin_node.core.command import (
 )
 from tocsin_node.core.fastpath.jobs import create_jobs
 from tocsin_node.core.model import Restored, Term, TimeBase, release_order
+from tocsin_node.core.moving import home as move_records
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
     access,
@@ -109,6 +114,7 @@ from tocsin_node.core.rules import (
     checks,
     copies,
     eviction,
+    exclusive,
     hosts,
     jobs,
     limits,
@@ -319,6 +325,10 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     CloseQueue: anchors.close_queue,
     OpenQueue: anchors.open_queue,
     SetShards: shards.set_shards,
+    BeginExclusive: exclusive.begin,
+    EndExclusive: exclusive.end,
+    BeginMove: move_records.begin,
+    ReportMove: move_records.report,
     RecordOldWorkers: old_workers.record_old_workers,
     CopyRows: copies.copy_rows,
     CopyChecked: copies.copy_checked,

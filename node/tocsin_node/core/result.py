@@ -67,3 +67,6 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
 
 
 Result = Applied | Rejected
+
+# A move has halted the namespace, or taken it away. A leader loop skips it from then on.
+HALTED = frozenset({Reason.NAMESPACE_MOVING, Reason.WRONG_SHARD})

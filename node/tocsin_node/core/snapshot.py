@@ -54,6 +54,7 @@ from tocsin_node.core.model import (
     TimeBase,
     namespace_of,
 )
+from tocsin_node.core.movement import Arrival, Departure, Exclusive, Move
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.sharding import Anchor, Ownership, Placement, Shard
 from tocsin_node.core.store.history import use_calendar, use_calendars
@@ -697,6 +698,10 @@ def _load_copied(state: State, copied: Copied) -> None:
     state.sharding.copied = copied
 
 
+def _load_move(state: State, record: Move | Exclusive | Departure | Arrival) -> None:
+    state.moves.put(record)
+
+
 def _load_byte_limits(state: State, limits: ByteLimits) -> None:
     state.byte_limits = limits
 
@@ -879,6 +884,10 @@ _TABLES = (
         lambda state: [] if state.sharding.copied == Copied() else [state.sharding.copied],
         _load_copied,
     ),
+    _Table("moves", Move, lambda state: state.moves.history.values(), _load_move),
+    _Table("exclusive", Exclusive, lambda state: filter(None, [state.moves.exclusive]), _load_move),
+    _Table("departure", Departure, lambda state: filter(None, [state.moves.departure]), _load_move),
+    _Table("arrival", Arrival, lambda state: filter(None, [state.moves.arrival]), _load_move),
 )
 
 _LOADERS: dict[str, _Loader] = {

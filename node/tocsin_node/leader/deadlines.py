@@ -13,7 +13,7 @@ import logging
 from collections.abc import Iterator
 
 from tocsin_node.core.command import Lapse
-from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.result import HALTED, Reason, Rejected
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.raft.errors import RaftError
@@ -23,7 +23,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 BATCH_MAX = 1_000
 
 # The run was granted, ended, or came to cover a further occurrence: all is well.
-_MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE})
+_MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE}) | HALTED
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +93,7 @@ class Deadlines(LeaderLoop):
             _, name = heapq.heappop(self._due)
             run = state.runs.get(name)
             late = run is not None and rules.past_deadline(state, run, now_ms=now_ms)
-            if late and name not in self._ending:
+            if late and name not in self._ending and not state.moves.halts(name):
                 found[name] = None
             await time_slice.pause_if_expired()
         return list(found)

@@ -124,6 +124,8 @@ class Hosts(LeaderLoop):
         index, count = state.index, 0
         ends: defaultdict[tuple[str, _End], list[str]] = defaultdict(list)
         for key in list(state.families.lanes):
+            if state.moves.halts(key[0]):
+                continue
             lane = [state.runs[name] for name in state.families.lanes.get(key, ())]
             for run, end in self._ends(key[1], lane):
                 ends[run.name.rpartition("@")[0], end].append(run.name)

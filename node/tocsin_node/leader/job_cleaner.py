@@ -11,11 +11,13 @@ import logging
 
 from tocsin_node.core.command import CancelDeleted
 from tocsin_node.core.model import FINAL_STATES
-from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.result import HALTED, Reason, Rejected
 from tocsin_node.core.rules.jobs import DELETED_RUNS_MAX
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
+
+_EXPECTED = HALTED | {Reason.JOB_NOT_FOUND}
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +43,7 @@ class JobCleaner(LeaderLoop):
         found: list[CancelDeleted] = []
         time_slice = TimeSlice(self._replica.clock)
         for name in list(state.tombstones):
-            if name in state.tombstones:
+            if name in state.tombstones and not state.moves.halts(name):
                 job = state.jobs[name]
                 if state.is_idle(job):
                     found.append(CancelDeleted(name, job.uid, ()))
@@ -52,7 +54,7 @@ class JobCleaner(LeaderLoop):
             return
         for command in found:
             (result,) = await self._replica.execute_many([command], reserved=True)
-            if isinstance(result, Rejected) and result.reason is not Reason.JOB_NOT_FOUND:
+            if isinstance(result, Rejected) and result.reason not in _EXPECTED:
                 log.error(
                     "cannot cancel the runs of deleted job %s: %s", command.job, result.message
                 )

@@ -30,7 +30,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from tocsin_node.clock import ClusterClock
-from tocsin_node.core.command import Expire, LeaseUsed, Release
+from tocsin_node.core.command import Complete, Expire, LeaseUsed, Release
 from tocsin_node.core.result import Rejected, Result
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.raft.errors import RaftError
@@ -361,14 +361,14 @@ class Leases(LeaderLoop):
 
     # -- ends --------------------------------------------------------------------------------------
 
-    def seal(self, ends: Sequence[Expire | Release]) -> None:
+    def seal(self, ends: Sequence[Complete | Expire | Release]) -> None:
         """Refuses renewals of leases that are about to be ended, from now on."""
         for command in ends:
             live = self._find(command.run)
             if live is not None and live.token == command.token:
                 live.ending = True
 
-    async def end(self, ends: Sequence[Expire | Release]) -> list[Result]:
+    async def end(self, ends: Sequence[Complete | Expire | Release]) -> list[Result]:
         """Ends leases through the log; none of them is renewed from now on.
 
         Repeats itself while an outcome is open; the token makes a repeat harmless, which answers

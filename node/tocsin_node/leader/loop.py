@@ -9,6 +9,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from tocsin_node.raft.errors import RaftError
+from tocsin_node.replica import Changes
 from tocsin_node.runtime.tasks import spawn
 
 # Cluster time may be set forward while a loop sleeps towards an instant of it; no timer tells.
@@ -54,6 +55,14 @@ class LeaderLoop(ABC):
     def look(self) -> None:
         """Wakes the loop now, for example after the clock was set."""
         self._wake.set()
+
+    def revisit(self, changes: Changes) -> None:
+        """Takes up jobs and runs that the loop skipped while a move halted their namespace."""
+        self._on_changes(changes)
+        self._wake.set()
+
+    def _on_changes(self, changes: Changes) -> None:  # noqa: B027 -- optional hook
+        """Follows an applied entry, if the loop has subscribed to the replica."""
 
     @abstractmethod
     async def _pass(self) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import heapq
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import filterfalse
 
 from tocsin_node.core.command import Command, FailUnmet, NeededTimes, ReleaseRuns
 from tocsin_node.core.model import Run, RunState
@@ -103,11 +104,11 @@ class Needs(LeaderLoop):
         run = state.runs.get(name)
         if run is None or not run.awaits_needs or run.state is not RunState.PENDING:
             return None
-        return None if state.jobs[run.job].deleted else run
+        return None if state.jobs[run.job].deleted or state.moves.halts(name) else run
 
     def _follow_upstream(self, judge: Judge) -> Iterator[None]:
         changed, self._changed = self._changed, {}
-        for name in changed:
+        for name in filterfalse(self._replica.state.moves.halts, changed):
             for question, runs in list(self._groups.get(name, {}).items()):
                 answer = judge.answer(question)
                 if not answer.gaps or answer.is_final_failure:

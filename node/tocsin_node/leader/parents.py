@@ -95,13 +95,15 @@ class Parents(LeaderLoop):
         state = self._replica.state
         for job in list(self._changed):
             del self._changed[job]
-            if job in self._waiting:
+            if state.moves.halts(job):
+                self._waiting.pop(job, None)
+            elif job in self._waiting:
                 yield from self._startable(job)
         for name in list(self._stepping):
             del self._stepping[name]
             run = state.runs.get(name)
             family = run.stage.family if run is not None and run.state is RunState.LEASED else None
-            if run is None or family is None:
+            if run is None or family is None or state.moves.halts(name):
                 continue
             size = parents.step_size(state, run)
             if size or not (run.cancel_requested or family.created == family.count):

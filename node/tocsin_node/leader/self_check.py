@@ -67,6 +67,8 @@ class SelfCheck(LeaderLoop):
             if start:
                 await asyncio.sleep(STEP_PAUSE_S)
             for suspect in find(remaining[start : start + STEP]):
+                if self._replica.state.moves.halts(suspect[0]):
+                    continue
                 if suspect in before or len(passes) < SUSPECTS_MAX:
                     passes[suspect] = before.get(suspect, 0) + 1
         self._passes[problem] = dict(sorted(passes.items(), key=lambda item: -item[1]))

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from tocsin_node.core.batch import Fires, MixedFires
 from tocsin_node.core.command import ReplanJob, ReplanZones
 from tocsin_node.core.model import SECOND_MS, Job
-from tocsin_node.core.result import Reason, Rejected
+from tocsin_node.core.result import HALTED, Reason, Rejected
 from tocsin_node.core.rules import capacity
 from tocsin_node.leader.firing_order import FiringOrder
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -44,7 +44,7 @@ REPLANS_MAX = 500  # such attempts per pass, so that they do not delay other job
 
 Step = Fires | ReplanJob | ReplanZones
 
-_TRANSIENT = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.NOT_DUE})
+_TRANSIENT = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.NOT_DUE}) | HALTED
 
 log = logging.getLogger(__name__)
 
@@ -200,7 +200,7 @@ class Ticker(LeaderLoop):
     async def _plan(self, most: int) -> list[Step]:
         """Decides the next jobs of the order, yielding to the rest of the node between slices."""
         jobs, clock, pop = self._replica.state.jobs, self._replica.clock, self._order.pop
-        in_flight, left_alone = self._in_flight, self._unplannable
+        in_flight, left_alone, moves = self._in_flight, self._unplannable, self._replica.state.moves
         groups: dict[int, tuple[planner.Answer, list[Job]]] = {}  # by the identity of the answer
         steps: list[Step] = []
         count = 0
@@ -217,8 +217,11 @@ class Ticker(LeaderLoop):
                 or job.deleted
                 or name in in_flight
                 or (left_alone and left_alone.get(name) is job)
+                or (moves.halted and moves.halts(name))
             ):
-                skipped += 1  # it returns to the order when it changes, lands or is retried
+                skipped += (
+                    1  # it returns to the order when it changes, lands, resumes or is retried
+                )
                 continue
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 
 from tocsin_node.core.command import Command, PauseGate, RaiseOverdue, RequestKey, ResumeJob
-from tocsin_node.core.model import FinishDeadline, Pause, ScopeLimits
+from tocsin_node.core.model import FinishDeadline, Pause, ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied
 from tocsin_node.core.store.timers import Timed
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -19,6 +19,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 100
+HALTED_LOOK_MS = 100  # while due records of a halted namespace hide the time of the next one
 _NO_REQUEST = RequestKey("", b"")
 
 log = logging.getLogger(__name__)
@@ -61,12 +62,16 @@ class TimerLoop(LeaderLoop):
         self._next_ms = timers.next_ms()
         if self._next_ms is None:
             await self._wake.wait(None)
+        elif self._stuck and self._replica.state.moves.halted:
+            await self._wake.wait(HALTED_LOOK_MS)
         elif self._stuck or not clock.is_known:
             await self._wake.wait(SLEEP_MS_MAX)
         else:
             await self._wake.wait(min(self._next_ms - clock.now_ms(), SLEEP_MS_MAX))
 
     def _command(self, record: Timed) -> Command | None:
+        if self._is_halted(record):
+            return None
         if isinstance(record, FinishDeadline):
             return RaiseOverdue(record.name)
         if isinstance(record, ScopeLimits):
@@ -76,6 +81,12 @@ class TimerLoop(LeaderLoop):
         except Exception:
             log.exception("cannot plan job %s, so its pause continues", record.job)
             return None
+
+    def _is_halted(self, record: Timed) -> bool:
+        moves = self._replica.state.moves
+        if isinstance(record, ScopeLimits):
+            return record.kind is ScopeKind.NAMESPACE and moves.halts(record.name)
+        return moves.halts(record.job)
 
     def _resume(self, pause: Pause) -> Command | None:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()

@@ -17,6 +17,7 @@ from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000
+HALTED_LOOK_MS = 200
 TOLD_MAX = 10  # dead letters of one entry that the log names
 NOT_DUE_MS = 50  # the entry was stamped before the look: hardly ever, and soon over
 
@@ -31,6 +32,7 @@ class Watchdog(LeaderLoop):
         self._replica = replica
         self._alerted: dict[str, None] = {}  # jobs of whose alert's end nobody has told
         self._dropped: dict[str, int] = {}  # events that were dropped when the log told of it
+        self._halted_count = 0
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
@@ -93,7 +95,13 @@ class Watchdog(LeaderLoop):
     async def _pass(self) -> None:
         """Raises what is due now, or sleeps until something may be."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
-        late = state.alerts.late_jobs(now_ms, BATCH_MAX)
+        # Late jobs of a halted namespace stay first in the heap, and must not hide the others.
+        found = state.alerts.late_jobs(now_ms, BATCH_MAX + self._halted_count)
+        late = [job for job in found if not state.moves.halts(job.name)]
+        self._halted_count = len(found) - len(late)
+        if found and not late:
+            await asyncio.sleep(HALTED_LOOK_MS / 1_000)
+            return
         if not late:
             next_ms = state.alerts.next_ms()
             # Cluster time may be set forward, and no timer tells.

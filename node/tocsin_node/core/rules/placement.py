@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin_node.core.command import AdoptNamespace, PlaceNamespace
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import fence_ties, ownership
+from tocsin_node.core.rules import exclusive, fence_ties, ownership
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, ShardState
 from tocsin_node.core.store.state import State
 
@@ -19,6 +19,8 @@ def place_namespace(state: State, command: PlaceNamespace) -> Result:
         return Rejected(Reason.WRONG_SHARD, message, {"shard": str(HOME)})
     if (known := sharding.directory.get(namespace)) is not None:
         return Applied(known, repeated=True)
+    if (refused := exclusive.placement_refusal(state)) is not None:
+        return refused
     if fence_ties.is_moving(state, namespace):
         return ownership.moving(namespace)
     shard = fence_ties.located(state, namespace)

@@ -24,11 +24,31 @@ def tied(state: State, namespaces: Iterable[str]) -> dict[str, str]:
     Returns:
         For each namespace, why it was added. The reason is empty for those that were given.
     """
-    found = dict.fromkeys(namespaces, "")
+    return _closure(state, _neighbours(state), namespaces)
+
+
+def groups(state: State, namespaces: Iterable[str]) -> Iterator[dict[str, str]]:
+    """Divides namespaces into those that move together. Each group is as `tied` returns it."""
+    neighbours, seen = _neighbours(state), set[str]()
+    for namespace in namespaces:
+        if namespace not in seen:
+            group = _closure(state, neighbours, [namespace])
+            seen.update(group)
+            yield group
+
+
+def _neighbours(state: State) -> dict[str, list[tuple[str, str]]]:
     neighbours: dict[str, list[tuple[str, str]]] = defaultdict(list)
     for one, other, reason in _ties(state):
         neighbours[one].append((other, reason))
         neighbours[other].append((one, reason))
+    return neighbours
+
+
+def _closure(
+    state: State, neighbours: dict[str, list[tuple[str, str]]], namespaces: Iterable[str]
+) -> dict[str, str]:
+    found = dict.fromkeys(namespaces, "")
     queue = deque(found)
     while queue:
         for other, reason in sorted(neighbours.get(queue.popleft(), ())):

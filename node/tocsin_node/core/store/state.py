@@ -52,6 +52,7 @@ from tocsin_node.core.store.interning import Interner
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.links import Links
+from tocsin_node.core.store.moves import Moves
 from tocsin_node.core.store.requests import Requests
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
@@ -155,6 +156,7 @@ class State:
         "limits",
         "links",
         "loaded_templates",
+        "moves",
         "namespace_leases",
         "needed_by",
         "pauses",
@@ -212,6 +214,7 @@ class State:
         self.access = Access()
         self.roster = Roster()
         self.sharding = Sharding()
+        self.moves = Moves()
         self.gates: dict[Scope, ScopeLimits] = {}
         self.pauses: dict[str, Pause] = {}  # by job; see rules/holds.py
         self.deadlines: dict[str, FinishDeadline] = {}  # by name; see rules/overdue.py

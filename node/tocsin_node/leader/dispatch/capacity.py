@@ -65,9 +65,11 @@ class Capacity:
             yield scope
 
     def blocker(self, ticket: Ticket) -> Scope | None:
-        """The job, hold, concurrency key or missing queue grant that blocks a run now, if any."""
+        """The job, hold, move, concurrency key or missing queue grant that blocks a run now."""
         state, job, spec, own = self._replica.state, ticket.job, ticket.spec, ticket.job_runs
         assert own is not None, "only a run that exists can be blocked"
+        if state.moves.halted and ticket.namespace in state.moves.halted:
+            return QUEUE, f"{ticket.namespace}/"  # the resumer places its runs again
         if state.access.enabled and state.access.withholds(spec.queue, job):
             return QUEUE, f"{ticket.namespace}/{spec.queue}"
         if state.pauses and holds.is_held(state, state.runs[ticket.run]):

@@ -22,7 +22,7 @@ from tocsin_node.core.model import (
     RunState,
     utc_name,
 )
-from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.placement import Batch, Placement
@@ -40,6 +40,7 @@ AGAIN_MS = 100  # before a run is tried again whose grant was refused though it 
 # Why a grant can be refused although its run is ready afterwards. In the last two cases, a later
 # entry has created or retried it.
 _PASSING = (
+    *HALTED,
     Reason.BLOCKED,
     Reason.NOT_DUE,
     Reason.DEADLINE_PASSED,

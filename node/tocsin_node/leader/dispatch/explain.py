@@ -19,6 +19,8 @@ def from_state(state: State, run: Run, now_ms: int) -> str:
     """The reason that any node can give for a waiting run; "" if only the leader knows."""
     if state.jobs[run.job].deleted:
         return "its job was deleted, and it is about to be cancelled"
+    if state.moves.halts(run.name):
+        return "its namespace is being moved to another shard"
     if holds.is_held(state, run):
         return holds.reason(state, run.job)
     if run.awaits_needs and run.ready_time_ms <= now_ms:

@@ -1,0 +1,108 @@
+"""The records of a move of namespaces between shards, and of the operations that it excludes."""
+
+from __future__ import annotations
+
+import enum
+
+from tocsin_node.core.model import Record
+
+NAMESPACES_MAX = 1_000  # in one move, including the tied ones
+MESSAGE_CHARS_MAX = 2_000
+
+
+class ExclusiveKind(enum.StrEnum):
+    MOVE = "move"
+    TZDATA = "tzdata update"
+    BACKUP = "backup"
+    REMOVAL = "shard removal"
+
+
+class Exclusive(Record, frozen=True):
+    """The one operation that may run across the shards now. It is stored at home."""
+
+    kind: ExclusiveKind
+    holder: str
+    until_ms: int  # 0 for a move, which only its source can end
+
+
+class MoveState(enum.StrEnum):
+    RUNNING = "running"
+    MOVED = "moved"  # the target owns the namespaces
+    ABORTED = "aborted"  # by request
+    FAILED = "failed"
+
+
+class Move(Record, frozen=True):
+    """A move as home records it.
+
+    Attributes:
+        epoch: the index of the entry that began it, which is also its id.
+        ties: each namespace that was not requested, and what ties it to the others.
+        end_time_ms: None until both shards have deleted the copy that they no longer need.
+    """
+
+    epoch: int
+    namespaces: tuple[str, ...]
+    source: int
+    target: int
+    force: bool
+    ties: tuple[tuple[str, str], ...]
+    job_count: int
+    start_time_ms: int
+    state: MoveState = MoveState.RUNNING
+    message: str = ""
+    end_time_ms: int | None = None
+
+
+class Step(enum.StrEnum):
+    """How far the source of a move has come."""
+
+    WAITING = "waiting"  # for leases and bulk operations; the namespaces run as usual
+    QUIET = "quiet"
+    SEALED = "sealed"
+    RELEASED = "released"
+    PURGING = "purging"  # the target has activated the namespaces
+    PURGED = "purged"
+    ABORTED = "aborted"
+    ENDED = "ended"  # home has recorded the end
+
+
+class Departure(Record, frozen=True):
+    """A move as its source records it. The newest is kept, to reject the steps of earlier ones.
+
+    Attributes:
+        step_time_ms: when the current step began.
+        tries: how often the namespaces have become quiet.
+        quiet_time_ms: when they last did.
+    """
+
+    epoch: int
+    namespaces: tuple[str, ...]
+    target: int
+    force: bool
+    start_time_ms: int
+    step_time_ms: int
+    step: Step = Step.WAITING
+    tries: int = 0
+    quiet_time_ms: int = 0
+    seal_time_ms: int = 0
+    purged_count: int = 0  # of the namespaces
+    state: MoveState = MoveState.RUNNING
+    message: str = ""
+
+
+class ArrivalStep(enum.StrEnum):
+    COPYING = "copying"
+    VERIFIED = "verified"
+    INSTALLING = "installing"
+    ACTIVE = "active"
+    DISCARDED = "discarded"
+
+
+class Arrival(Record, frozen=True):
+    """A move as its target records it. The newest is kept, as on the source."""
+
+    epoch: int
+    namespaces: tuple[str, ...]
+    source: int
+    step: ArrivalStep = ArrivalStep.COPYING

@@ -1,0 +1,85 @@
+"""Records moves at home, and updates the directory when one has succeeded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tocsin_node.core.command import BeginMove, ReportMove
+from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import exclusive
+from tocsin_node.core.sharding import HOME, Placement, ShardState
+from tocsin_node.core.store.state import State
+
+
+def shard_of(state: State, namespace: str) -> int:
+    """The owner of a namespace by home's directory. One that was never placed is at home."""
+    placement = state.sharding.directory.get(namespace)
+    return HOME if placement is None else placement.shard
+
+
+def target_refusal(state: State, target: int) -> Rejected | None:
+    shard = state.sharding.shard(target)
+    if shard is None:
+        return Rejected(
+            Reason.SHARD_NOT_FOUND, f"there is no shard {target}; see tocsin shard list"
+        )
+    if shard.state is not ShardState.ACTIVE:
+        return Rejected(Reason.SHARD_REFUSED, f"shard {target} is still being founded")
+    return None
+
+
+def is_repeat(move: Move, namespaces: Iterable[str], target: int) -> bool:
+    """Whether an unfinished move already does what a request asks for."""
+    is_on_course = move.state in (MoveState.RUNNING, MoveState.MOVED)
+    return is_on_course and move.target == target and set(namespaces) <= set(move.namespaces)
+
+
+def begin(state: State, command: BeginMove) -> Result:
+    """Returns the epoch of the move."""
+    running = state.moves.unfinished()
+    if running is not None and is_repeat(running, command.namespaces, command.target):
+        return Applied(running.epoch, repeated=True)
+    if (refused := cannot_begin(state, command)) is not None:
+        return refused
+    for namespace in command.namespaces:
+        if namespace not in state.sharding.directory:
+            # Otherwise its first write could place it on a third shard.
+            state.sharding.put(Placement(namespace, HOME, 0))
+    what = command.namespaces, command.source, command.target, command.force
+    state.moves.put(Move(state.index, *what, command.ties, command.job_count, state.time_ms))
+    state.moves.exclusive = None  # it has lapsed
+    return Applied(state.index)
+
+
+def cannot_begin(state: State, command: BeginMove) -> Rejected | None:
+    if state.sharding.shard_id != HOME or command.source == command.target:
+        return Rejected(Reason.SHARD_REFUSED, "a move begins at home and needs two shards")
+    if not 0 < len(command.namespaces) <= NAMESPACES_MAX:
+        return Rejected(
+            Reason.SHARD_REFUSED,
+            f"a move takes 1 to {NAMESPACES_MAX} namespaces, including the tied ones",
+        )
+    if refused := target_refusal(state, command.target) or exclusive.refusal(state):
+        return refused
+    for namespace in command.namespaces:
+        placement = state.sharding.directory.get(namespace)
+        has_same_epoch = placement is not None and placement.epoch == state.index
+        if has_same_epoch or shard_of(state, namespace) != command.source:
+            message = f"namespace {namespace} has just been placed or moved; try again"
+            return Rejected(Reason.STALE_PLAN, message)
+    return None
+
+
+def report(state: State, command: ReportMove) -> Result:
+    move = state.moves.unfinished()
+    if move is None or move.epoch != command.epoch:
+        return Applied(repeated=True)
+    if command.state is MoveState.MOVED:
+        for namespace in move.namespaces:
+            state.sharding.put(Placement(namespace, move.target, move.epoch))
+    end_ms = state.time_ms if command.ended else None
+    state.moves.put(replace(move, state=command.state, message=command.message, end_time_ms=end_ms))
+    return Applied()

@@ -1,0 +1,58 @@
+"""Stores the moves that a shard records, sends and receives."""
+
+from __future__ import annotations
+
+from tocsin_node.core.movement import Arrival, ArrivalStep, Departure, Exclusive, Move, Step
+
+HISTORY_MAX = 100
+
+_HALTING = (Step.QUIET, Step.SEALED, Step.RELEASED, Step.PURGING)
+
+
+class Moves:
+    """The replicated records of moves. `history` and `exclusive` are used only at home.
+
+    Attributes:
+        history: the newest moves by epoch, oldest first. Only the last one can be unfinished.
+        halted: namespaces whose jobs and runs the leader loops must leave alone. It is derived,
+            and is replaced when it changes.
+    """
+
+    __slots__ = ("arrival", "departure", "exclusive", "halted", "history")
+
+    def __init__(self) -> None:
+        self.history: dict[int, Move] = {}
+        self.exclusive: Exclusive | None = None
+        self.departure: Departure | None = None
+        self.arrival: Arrival | None = None
+        self.halted: frozenset[str] = frozenset()
+
+    def halts(self, name: str) -> bool:
+        """Whether a namespace, or the job or run of this name, is halted."""
+        return name.partition("/")[0] in self.halted
+
+    def unfinished(self) -> Move | None:
+        newest = next(reversed(self.history.values()), None)
+        return newest if newest is not None and newest.end_time_ms is None else None
+
+    def put(self, record: Move | Exclusive | Departure | Arrival) -> None:
+        if isinstance(record, Move):
+            self.history[record.epoch] = record
+            if len(self.history) > HISTORY_MAX:
+                del self.history[next(iter(self.history))]
+        elif isinstance(record, Exclusive):
+            self.exclusive = record
+        elif isinstance(record, Departure):
+            self.departure = record
+        else:
+            self.arrival = record
+        self._derive()
+
+    def _derive(self) -> None:
+        names: tuple[str, ...] = ()
+        if self.departure is not None and self.departure.step in _HALTING:
+            names += self.departure.namespaces
+        if self.arrival is not None and self.arrival.step is ArrivalStep.INSTALLING:
+            names += self.arrival.namespaces
+        if frozenset(names) != self.halted:
+            self.halted = frozenset(names)
