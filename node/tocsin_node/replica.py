@@ -79,6 +79,8 @@ class Changes:
         if not self.state.has_edits:
             return []
         changed, index = self.state.changed_jobs, self.index
+        if self.state.transfers.installed_index == index:
+            return list(changed)  # arriving jobs keep their versions
         return [name for name, job in changed.items() if job is None or job.version == index]
 
     @property

@@ -8,7 +8,7 @@ commands do, would take several times as long.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple, TypeVar
 
@@ -66,6 +66,7 @@ from tocsin_node.core.store.run_index import added
 from tocsin_node.core.store.runs import ENTER, shelve_runs, use_version
 from tocsin_node.core.store.shelves import runs_in
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.transfers import Halt, Transfer
 from tocsin_node.core.store.versions import PastVersion
 
 OLDEST_SNAPSHOT_VERSION = 5  # the first released one; never raise it
@@ -81,7 +82,51 @@ COPIED_AT_ONCE = (
 _T = TypeVar("_T")
 
 
-class Captured:
+class Encoder:
+    """Turns the rows of a section into chunks."""
+
+    def __init__(self, schema: int) -> None:
+        self._schema = schema
+
+    def section(self, name: str, rows: list[Any]) -> Iterator[bytes]:
+        """Up to `CHUNK_ROWS` rows, outside a snapshot. Jobs come with their own templates."""
+        if name == "jobs":
+            templates = _Templates()
+            yield from self._encode_all("templates", templates.add(rows))
+            yield from self._encode_rows(name, rows, templates.columns_of)
+        elif name == "runs":
+            yield from self._encode_rows(name, rows, _runs_of)
+        elif name == "requests":
+            yield from self._encode_rows(name, rows, _requests_of)
+        else:
+            yield from self._encode_rows(name, rows)
+
+    def _encode(self, value: object) -> bytes:
+        """Encodes as the cluster's schema does, so that older members compute the same digest."""
+        schema = self._schema
+        return msgspec.msgpack.encode(trimmed(value, schema) if schema < SCHEMA else value)
+
+    def _encode_all(self, name: str, rows: Iterable[object]) -> Iterator[bytes]:
+        remaining = iter(rows)
+        while piece := list(islice(remaining, CHUNK_ROWS)):
+            yield from self._encode_rows(name, piece)
+
+    def _encode_rows(
+        self,
+        name: str,
+        rows: Sequence[_T],
+        form: Callable[[Sequence[_T]], object] = lambda rows: rows,
+    ) -> Iterator[bytes]:
+        chunk = self._encode((name, form(rows)))
+        if len(chunk) <= CHUNK_BYTES or len(rows) == 1:
+            yield chunk
+            return
+        middle = len(rows) // 2
+        yield from self._encode_rows(name, rows[:middle], form)
+        yield from self._encode_rows(name, rows[middle:], form)
+
+
+class Captured(Encoder):
     """A state as it was at one instant, while the state itself goes on.
 
     Holds shallow copies: records are immutable, and a ledger is replaced before it changes. A
@@ -95,6 +140,7 @@ class Captured:
     def __init__(
         self, state: State, on_copied: Callable[[list[Any]], None] = lambda references: None
     ) -> None:
+        super().__init__(state.schema)
         state.captures += 1
         self.index = state.index
         self._head = _Head(
@@ -163,32 +209,11 @@ class Captured:
         for (runs,) in self._runs.pieces():
             yield from self._encode_rows("runs", runs, _runs_of)
         for name, table in self._tables.items():
-            yield from self._encode_all(name, table.singles())
+            if name == "transfer_pieces":  # too large to encode many at once
+                yield from (self._encode((name, [row])) for row in table.singles())
+            else:
+                yield from self._encode_all(name, table.singles())
         yield self._encode(("end", []))
-
-    def _encode(self, value: object) -> bytes:
-        """Encodes as the cluster's schema does, so that older members compute the same digest."""
-        schema = self._head.schema
-        return msgspec.msgpack.encode(trimmed(value, schema) if schema < SCHEMA else value)
-
-    def _encode_all(self, name: str, rows: Iterable[object]) -> Iterator[bytes]:
-        remaining = iter(rows)
-        while piece := list(islice(remaining, CHUNK_ROWS)):
-            yield from self._encode_rows(name, piece)
-
-    def _encode_rows(
-        self,
-        name: str,
-        rows: Sequence[_T],
-        form: Callable[[Sequence[_T]], object] = lambda rows: rows,
-    ) -> Iterator[bytes]:
-        chunk = self._encode((name, form(rows)))
-        if len(chunk) <= CHUNK_BYTES or len(rows) == 1:
-            yield chunk
-            return
-        middle = len(rows) // 2
-        yield from self._encode_rows(name, rows[:middle], form)
-        yield from self._encode_rows(name, rows[middle:], form)
 
 
 class _Rows:
@@ -264,6 +289,14 @@ class _Requests(Record, frozen=True):
     subject: list[str]
     index: list[int]
     time_ms: list[int]
+
+    def each(self) -> Iterator[Request]:
+        # Those of one entry have its index and its time, and so the same objects here, too.
+        numbers: dict[int, int] = {}
+        count, share = len(self.id), numbers.setdefault
+        indexes = _each(list(map(share, self.index, self.index)), count)
+        times = _each(list(map(share, self.time_ms, self.time_ms)), count)
+        return map(Request, self.digest, self.subject, indexes, times)
 
 
 class _Runs(Record, frozen=True):
@@ -447,7 +480,6 @@ def restore_chunks(
     for chunk in remaining:
         section = decode_section(chunk)
         if section.name == "end":
-            state.usage.sort()
             state.begin_entry(state.index, state.time_ms)  # lets go of much, while nobody waits
             state.feed.start_after(state.index)
             state.loaded_templates.clear()
@@ -457,6 +489,23 @@ def restore_chunks(
         decode_rows, load = _LOADERS[section.name]
         load(state, decode_rows(section.rows))
     raise msgspec.DecodeError("the snapshot is truncated")
+
+
+def decode_section(chunk: bytes, other_types: Mapping[str, Any]) -> tuple[str, Any]:
+    """The name and the rows of a chunk from `Encoder.section`.
+
+    Args:
+        other_types: the types of sections that snapshots do not have.
+    """
+    section = msgspec.msgpack.decode(chunk, type=_Section)
+    if section.name in other_types:
+        return section.name, msgspec.msgpack.decode(section.rows, type=other_types[section.name])
+    return section.name, _LOADERS[section.name][0](section.rows)
+
+
+def load_section(state: State, name: str, rows: Any) -> None:
+    """Adds decoded rows to a state and its indexes."""
+    _LOADERS[name][1](state, rows)
 
 
 def held_runs(chunks: Iterable[bytes]) -> Iterator[Run]:
@@ -612,13 +661,7 @@ def _load_finished(state: State, name: str) -> None:
 
 
 def _load_requests(state: State, rows: _Requests) -> None:
-    # Those of one entry have its index and its time, and so the same objects here, too.
-    numbers: dict[int, int] = {}
-    count, share = len(rows.id), numbers.setdefault
-    indexes = _each(list(map(share, rows.index, rows.index)), count)
-    times = _each(list(map(share, rows.time_ms, rows.time_ms)), count)
-    requests = map(Request, rows.digest, rows.subject, indexes, times)
-    state.requests.load(rows.id, requests)
+    state.requests.load(rows.id, rows.each())
 
 
 def _load_term(state: State, term: Term) -> None:
@@ -713,7 +756,6 @@ def _shelved(state: State) -> list[tuple[int, int]]:
 
 def _load_shelved(state: State, indexes: tuple[int, int]) -> None:
     usage = state.usage
-    usage.sort()
     usage.rank()
     while shelve_runs(state, indexes[0]) or usage.shelve_outputs(indexes[1]):
         pass
@@ -861,6 +903,24 @@ _TABLES = (
         Host,
         lambda state: state.roster.hosts.values(),
         lambda state, host: state.roster.put(host),
+    ),
+    _Table(
+        "transfers",
+        Transfer,
+        lambda state: state.transfers.incoming.values(),
+        lambda state, transfer: state.transfers.put(transfer),
+    ),
+    _Table(
+        "transfer_pieces",
+        tuple[tuple[int, int], bytes],
+        lambda state: state.transfers.pieces.items(),
+        lambda state, row: state.transfers.load_piece(row),
+    ),
+    _Table(
+        "halts",
+        tuple[str, tuple[Halt, ...]],
+        lambda state: state.transfers.halts.items(),
+        lambda state, row: state.transfers.load_halts(row),
     ),
     _Table(
         "shard",

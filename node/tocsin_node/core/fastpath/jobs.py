@@ -94,7 +94,7 @@ def singles(state: State, command: CreateJobs) -> Iterator[CreateJob]:
 def _has_room(state: State, names: list[str], payloads: list[bytes]) -> bool:
     """Whether all names are free, and no limit is in the way."""
     limits, count = state.limits, len(state.jobs) + len(names)
-    if count > limits.jobs or len(set(names)) < len(names):
+    if count > limits.jobs or len(set(names)) < len(names) or state.transfers.incoming:
         return False
     added_bytes = sum(map(len, payloads))
     if added_bytes and 0 < state.byte_limits.payloads < state.usage.payload_bytes + added_bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import filterfalse
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -139,6 +139,19 @@ def holdings(state: State, resource: Resource) -> Mapping[str, int]:
     return _METERS[resource].held(state)
 
 
+def held_by(state: State, resource: Resource, namespaces: Iterable[str]) -> int:
+    return sum(map(holdings(state, resource).__getitem__, namespaces))
+
+
+def reserved(state: State, resource: Resource) -> int:
+    """What verified copies of arriving namespaces have yet to add to a refusing resource."""
+    return sum(
+        max(0, each.amounts.get(resource.name, 0) - held_by(state, resource, each.namespaces))
+        for transfer in state.transfers.incoming.values()
+        if (each := transfer.manifest) is not None
+    )
+
+
 def quota(state: State, resource: Resource, namespace: str) -> int:
     """The most that a namespace may hold, also of a resource that is not replicated; 0: none."""
     policy = state.access.namespaces.get(namespace)
@@ -161,6 +174,8 @@ def room(state: State, resource: Resource, namespace: str) -> int:
         return max(0, limit - total)
     if resource is shares.PENDING_RUNS:
         total = counted_pending(state)
+    if state.transfers.incoming:
+        total += reserved(state, resource)
     return shares.room(limit=limit, total=total, held=meter.held(state)[namespace])
 
 
@@ -200,6 +215,8 @@ def limit_refusal(state: State, resource: Resource, name: str, added: int = 1) -
     """As `refusal`, but ignores the namespace's quota."""
     meter = _METERS[resource]
     limit, total = meter.limit(state), meter.total(state)
+    if state.transfers.incoming:
+        total += reserved(state, resource)
     if total + added <= limit:
         return None
     if added <= room(state, resource, namespace := namespace_of(name)):

@@ -27,6 +27,8 @@ _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
 
 def evict_runs(state: State) -> None:
     """Evicts finished runs while they are too old or too many."""
+    if state.transfers.is_installing:
+        return
     finished, most = state.finished, state.limits.finished_runs
     oldest_ms = state.time_ms - state.limits.run_retention_ms
     if state.schema < 6:
@@ -82,7 +84,7 @@ def has_excess_output(state: State) -> bool:
 
 def evict_outputs(state: State) -> None:
     """Drops outputs until the rest fit. A run keeps its revision, so watches do not report it."""
-    if not has_excess_output(state):
+    if not has_excess_output(state) or state.transfers.is_installing:
         return
     usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
     if state.schema >= 6:

@@ -23,7 +23,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules import children, holds, limits
+from tocsin_node.core.rules import children, halts, holds, limits
 from tocsin_node.core.rules.retry import backoff_ms
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
@@ -103,11 +103,11 @@ def deadline_ms(state: State, run: Run) -> int | None:
     if run.awaits_needs:
         return None
     if run.stage.released_to_ms:
-        return run.ready_time_ms + after_ms
+        return halts.after(state, run.job, run.ready_time_ms, after_ms)
     due_ms = run.due_time_ms
     if run.nominal_time_ms is not None and run.covers_to_ms is not None:
         due_ms += run.covers_to_ms - run.nominal_time_ms
-    return due_ms + after_ms
+    return halts.after(state, run.job, due_ms, after_ms)
 
 
 def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:

@@ -12,6 +12,7 @@ from itertools import chain, takewhile
 from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns
 from tocsin_node.core.model import SCHEDULED_CAUSES, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import halts
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
@@ -24,7 +25,8 @@ def timeout_ms(state: State, run: Run) -> int:
     origin = run.origin
     due_ms = origin.due_time_ms + (origin.covers_to_ms or 0) - (origin.nominal_time_ms or 0)
     spec = state.jobs[run.job].template
-    return max(due_ms, run.ready_time_ms) + (spec.needs_timeout_ms or run.template.needs_timeout_ms)
+    wait_ms = spec.needs_timeout_ms or run.template.needs_timeout_ms
+    return halts.after(state, run.job, max(due_ms, run.ready_time_ms), wait_ms)
 
 
 def unmet_cause(run: Run) -> str:

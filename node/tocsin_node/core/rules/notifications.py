@@ -224,8 +224,13 @@ def _receivers(state: State, names: Iterable[str], event: Event) -> Iterator[tup
         job = state.jobs[name]
         notify = job.template.notify
         assert notify is not None, f"{name} is among the subscriptions and is none"
-        if _receives(notify, event.kind) and not job.paused:
+        if _receives(notify, event.kind) and not job.paused and _is_here(state, name):
             yield job, notify
+
+
+def _is_here(state: State, name: str) -> bool:
+    """False while a move copies, installs or removes the subscription's namespace."""
+    return not state.sharding.ownership or state.sharding.owns(namespace_of(name))
 
 
 def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> bool:

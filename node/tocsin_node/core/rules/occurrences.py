@@ -29,7 +29,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import bulk, calendars, capacity, checks, overdue, runs
+from tocsin_node.core.rules import bulk, calendars, capacity, checks, halts, overdue, runs
 from tocsin_node.core.store.history import LedgerCache, record_range, record_run
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.run_index import RunIndex, added
@@ -173,12 +173,12 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=USED_UP)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=USED_UP)
         return 0
-    if spec.start_deadline_ms is not None and _starts_too_late(job, decision, state.time_ms):
+    if spec.start_deadline_ms is not None and _starts_too_late(state, job, decision, state.time_ms):
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
     own = state.index_of(job)
-    covering = _overlap(state, job, own) if own.active or own.pending else ""
+    covering = _overlap(state, job, own, decision.due_time_ms) if own.active or own.pending else ""
     if covering is None:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
@@ -211,12 +211,14 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     return _covered_count(decision) if prepared.behind else 1
 
 
-def _starts_too_late(job: Job, decision: Decision, now_ms: int) -> bool:
+def _starts_too_late(state: State, job: Job, decision: Decision, now_ms: int) -> bool:
     deadline_ms = None if job.template.needs else job.template.start_deadline_ms
-    return deadline_ms is not None and now_ms > decision.due_time_ms + deadline_ms
+    if deadline_ms is None:
+        return False
+    return now_ms > halts.after(state, job.name, decision.due_time_ms, deadline_ms)
 
 
-def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
+def _overlap(state: State, job: Job, own: RunIndex, due_ms: int) -> str | None:
     """What the overlap policy does with a new occurrence of a job that has unfinished runs.
 
     Returns:
@@ -230,7 +232,12 @@ def _overlap(state: State, job: Job, own: RunIndex) -> str | None:
             return _covering(state, job, own, most=QUEUE_ALL_MAX) or ""
         return ""
     if policy is Overlap.SKIP:
-        return None if own.active or queued else ""
+        if not (own.active or queued):
+            return ""
+        if not halts.causes_overlap(
+            state, job.name, due_ms, map(state.runs.__getitem__, own.active)
+        ):
+            return None
     if (covering := _covering(state, job, own)) is not None:
         return covering
     if policy is Overlap.CANCEL_RUNNING:
@@ -247,7 +254,7 @@ def cancels_running(state: State, job: Job, decisions: Iterable[Decision], now_m
     if spec.is_each_host:
         return False
     return _covering(state, job, own) is None and any(
-        each.occurrence_ms is not None and not _starts_too_late(job, each, now_ms)
+        each.occurrence_ms is not None and not _starts_too_late(state, job, each, now_ms)
         for each in decisions
     )
 

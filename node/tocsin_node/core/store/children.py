@@ -57,8 +57,12 @@ class Families:
         key = run.job, child.host
         if run.stage.end_time_ms is None:
             self.lanes.setdefault(key, {})[run.name] = None
-        elif (lane := self.lanes.get(key)) is not None:
-            lane.pop(run.name, None)
+        else:
+            self.leave_lane(key, run.name)
+
+    def leave_lane(self, key: Lane, name: str) -> None:
+        if (lane := self.lanes.get(key)) is not None:
+            lane.pop(name, None)
             if not lane:
                 del self.lanes[key]
 

@@ -27,6 +27,10 @@ class ChangeFeed:
         """Marks changes up to the index of a loaded snapshot as unknown."""
         self._floor = self.dropped_revision = index
 
+    def forget(self, index: int) -> None:
+        """Marks changes before an index as unknown. Their runs can still be found by revision."""
+        self._floor = index
+
     def append(self, index: int, changed: Collection[str]) -> None:
         """Records the runs that an entry changed, and drops the oldest records if needed."""
         self._recent.append((index, tuple(changed)))

@@ -37,6 +37,9 @@ class Fences(dict[str, Fence]):
             self._ends = [(each.end_time_ms, name) for name, each in self.items()]
             heapq.heapify(self._ends)
 
+    def remove(self, resource: str) -> None:
+        self.held.add(namespace_of(self.pop(resource).run), -1)
+
     def drop_expired(self, now_ms: int) -> None:
         """Drops fences whose time is over, those that ended first, as many as an entry may.
 

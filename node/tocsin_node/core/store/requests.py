@@ -96,6 +96,21 @@ class Requests(dict[str, Request]):
         for request_id, request in zip(ids, requests, strict=True):
             self._add(request_id, request)
 
+    def remove(self, name: str, ids: list[str]) -> None:
+        """Removes requests of one owner, oldest first, without raising a floor."""
+        owner, kept = self.owners[name], []
+        for request_id in ids:
+            while (oldest := owner.ids.popleft()) != request_id:
+                kept.append(oldest)
+            del self[request_id]
+            self._front.pop(request_id, None)
+        owner.ids.extendleft(reversed(kept))
+        if not owner.ids:
+            self.owners.remove(name)
+
+    def raise_floor(self, name: str, time_ms: int) -> None:
+        self.floors[name] = max(self.floors.pop(name, 0), time_ms)
+
     def _add(self, request_id: str, request: Request) -> None:
         self[request_id] = request
         name = _prefix(request_id) or _prefix(request.subject)
@@ -116,7 +131,7 @@ class Requests(dict[str, Request]):
         request_id = owner.ids[0]
         time_ms = self._drop(request_id)
         for name in (owner.name,) if _prefix(request_id) else (owner.name, _UNSCOPED):
-            self.floors[name] = max(self.floors.pop(name, 0), time_ms)
+            self.raise_floor(name, time_ms)
         while len(self.floors) > FLOORS_MAX:
             self.floor_ms = max(self.floor_ms, self.floors.popitem(last=False)[1])
 

@@ -6,14 +6,14 @@ Dicts that stand for ordered sets map to None, since a set's order differs from 
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import ClassVar
 
 import msgspec
 
 from tocsin_node.core.model import Scope, ScopeKind
+from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.deferred import Deferred
 from tocsin_node.core.store.ledger import Ledger
@@ -23,7 +23,6 @@ OrderedSet = dict[str, None]
 Names = dict[str, None] | tuple[str, ...]
 
 FINISHED_SHIFT = 3  # runs that ended within so many log indexes (a power of two) share a dict
-NEAR_BUCKETS = 4_096
 
 
 class RunIndex(msgspec.Struct, gc=False, eq=False):
@@ -81,7 +80,7 @@ class Finished:
     __slots__ = ("_buckets", "_count", "_newest", "_newest_index")
 
     def __init__(self) -> None:
-        self._buckets: OrderedDict[int, OrderedSet] = OrderedDict()
+        self._buckets: Buckets[None] = Buckets()
         self._count = 0
         self._newest: OrderedSet = {}  # the bucket of `_newest_index`, unless it is empty
         self._newest_index = 0
@@ -91,7 +90,7 @@ class Finished:
 
     def add(self, name: str, end_index: int) -> None:
         if end_index != self._newest_index or not self._newest:
-            self._newest = self._buckets.setdefault(end_index >> FINISHED_SHIFT, {})
+            self._newest = self._buckets.open(end_index >> FINISHED_SHIFT)
             self._newest_index = end_index
         self._newest[name] = None
         self._count += 1
@@ -102,27 +101,31 @@ class Finished:
         bucket = self._buckets[key]
         del bucket[name]
         if not bucket:
-            del self._buckets[key]
+            self._buckets.close(key)
         self._count -= 1
+
+    def sort(self, names: Iterable[str], end_index: Callable[[str], int]) -> None:
+        """Restores the order after runs were added that ended on another shard."""
+        for key in dict.fromkeys(end_index(name) >> FINISHED_SHIFT for name in names):
+            bucket = self._buckets[key]
+            in_order = dict.fromkeys(sorted(bucket, key=end_index))
+            bucket.clear()
+            bucket.update(in_order)
 
     def oldest(self, most: int) -> list[str]:
         """The first ones, some of them but at most so many, in order; of all there are if any."""
-        return list(islice(next(iter(self._buckets.values()), ()), most))
+        buckets = self._buckets
+        return list(islice(buckets[buckets.first()], most)) if buckets else []
 
     def bucket_from(self, end_index: int) -> tuple[list[str], int] | None:
         """The first runs that may have ended at or after a log index, and the index after theirs.
 
         It may include some that ended just before. None if there are no more.
         """
-        buckets, first = self._buckets, end_index >> FINISHED_SHIFT
-        if not buckets or next(reversed(buckets)) < first:
-            return None
-        # The next bucket is nearly always close. Long gaps lie among the oldest ones.
-        near = range(first, first + NEAR_BUCKETS)
-        key = next(chain(filter(buckets.__contains__, near), filter(first.__le__, buckets)))
-        return list(buckets[key]), (key + 1) << FINISHED_SHIFT
+        key = self._buckets.first_from(end_index >> FINISHED_SHIFT)
+        return None if key is None else (list(self._buckets[key]), (key + 1) << FINISHED_SHIFT)
 
     def pieces(self) -> Iterator[list[str]]:
         """All of them, in order."""
-        for bucket in self._buckets.values():
+        for bucket in self._buckets.in_order():
             yield list(bucket)

@@ -66,7 +66,8 @@ def retain(state: State, own: RunIndex) -> None:
         retire_run(state, next(iter(names)))
 
 
-def drop_run(state: State, name: str) -> None:
+def remove_run(state: State, name: str) -> Run:
+    """Removes a run in any state, and keeps no trace of it."""
     run = state.runs.pop(name)
     own = state.run_indexes[run.job]
     if own.outdated:
@@ -78,10 +79,16 @@ def drop_run(state: State, name: str) -> None:
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
     state.changed_runs[name] = None
+    return run
+
+
+def drop_run(state: State, name: str) -> None:
+    """Removes a finished run, and records that for watches, exports and results."""
+    run = remove_run(state, name)
     if run.stage.revision > state.feed.dropped_revision:  # noqa: PLR1730  # max() is slower
         state.feed.dropped_revision = run.stage.revision
     if state.schema >= 6:
-        retention, stage, namespace = state.retention, run.stage, own.namespace.scope[1]
+        retention, stage, namespace = state.retention, run.stage, name.partition("/")[0]
         if stage.end_index > retention.evicted.get(namespace, 0):
             retention.note_eviction(namespace, stage.end_index)
         if stage.state is not _SUCCEEDED or (run.origin.nominal_time_ms or 0) <= retention.since_ms:

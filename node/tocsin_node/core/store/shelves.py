@@ -49,6 +49,12 @@ class Shelf(Holder):
         if self.fresh.pop(run, None) is None:
             del (self.spared if run in self.spared else self.released)[run]
 
+    def append(self, run: str, end_index: int) -> None:
+        """Adds a run from another shard to the end of `fresh`, or moves it there."""
+        self.fresh.pop(run, None)
+        self.fresh[run] = end_index
+        self._front.clear()
+
     def spare(self, run: str) -> None:
         self.remove(run)
         self.spared[run] = None

@@ -58,6 +58,7 @@ from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Finished, Names, OrderedSet, RunIndex
 from tocsin_node.core.store.sharding import Sharding
 from tocsin_node.core.store.timers import Timers
+from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
@@ -182,6 +183,7 @@ class State:
         "time_ms",
         "timers",
         "tombstones",
+        "transfers",
         "tzdata",
         "usage",
         "versions",
@@ -212,6 +214,7 @@ class State:
         self.retention = Retention()
         self.fences = Fences()
         self.access = Access()
+        self.transfers = Transfers()
         self.roster = Roster()
         self.sharding = Sharding()
         self.moves = Moves()

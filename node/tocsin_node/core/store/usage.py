@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from operator import attrgetter
 
 from tocsin_node.core.model import Run, Scope, ScopeKind
 from tocsin_node.core.shares import Holdings
+from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.shelves import Shelf, Shelves
 
@@ -38,7 +38,7 @@ class Usage:
         self.most_pending = -1, ""  # a cache: a log index, and who had the most pending runs then
         self._grown: dict[str, LeaseCounter] = {}  # since the last call of `rank`
         # Output size by run, grouped by the log index that ended the run's last attempt.
-        self._unshelved: OrderedDict[int, dict[str, int]] = OrderedDict()
+        self._unshelved: Buckets[int] = Buckets()
 
     @property
     def payload_bytes(self) -> int:
@@ -104,7 +104,7 @@ class Usage:
         """Accounts for the output of a run that had none."""
         sizes = self._unshelved.get(end_index)
         if sizes is None:
-            sizes = self._unshelved[end_index] = {}
+            sizes = self._unshelved.open(end_index)
         sizes[run] = size
         self.output_bytes += size
         counter.output_bytes += size
@@ -116,7 +116,7 @@ class Usage:
         if (sizes := self._unshelved.get(end_index)) is not None:
             size = sizes.pop(run.name, 0)
             if not sizes:
-                del self._unshelved[end_index]
+                self._unshelved.close(end_index)
         elif end_index < self.outputs.next_index and (size := output_size(run)):
             self.outputs[counter.scope[1]].remove(run.name)
         counter.output_bytes -= size
@@ -124,9 +124,10 @@ class Usage:
 
     def oldest_outputs(self) -> tuple[list[str], int] | None:
         """The runs with the oldest outputs that are not shelved, by name, and their log index."""
-        for end_index, sizes in self._unshelved.items():
-            return sorted(sizes), end_index
-        return None
+        if not self._unshelved:
+            return None
+        end_index = self._unshelved.first()
+        return sorted(self._unshelved[end_index]), end_index
 
     def shelve_outputs(self, before_index: int) -> int:
         """Shelves the oldest outputs if they are from before a log index. Returns how many."""
@@ -134,12 +135,15 @@ class Usage:
         if oldest is None or oldest[1] >= before_index:
             return 0
         self.outputs.shelve(*oldest)
-        return len(self._unshelved.pop(oldest[1]))
+        return len(self._unshelved.close(oldest[1]))
 
-    def sort(self) -> None:
-        """Restores the age order of outputs after runs were loaded from a snapshot."""
-        for key in sorted(self._unshelved):
-            self._unshelved.move_to_end(key)
+    def shelve_passed_outputs(self) -> None:
+        """Shelves the outputs from another shard that are older than eviction's walk has come."""
+        self.rank()
+        next_index = self.outputs.next_index
+        while self.shelve_outputs(next_index):
+            pass
+        self.outputs.next_index = next_index
 
 
 def output_size(run: Run) -> int:

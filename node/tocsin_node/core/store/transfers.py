@@ -1,0 +1,78 @@
+"""Stores the copies of namespaces that are arriving, and the times that moves have halted."""
+
+from __future__ import annotations
+
+import msgspec
+
+from tocsin_node.core.model import Record
+
+Halt = tuple[int, int]  # from and until, in cluster time
+
+
+class Manifest(Record, frozen=True):
+    """The last piece of an export: what the target must know before it accepts the others."""
+
+    namespaces: tuple[str, ...]
+    schema: int
+    index: int  # of the source; no index in the data is higher
+    tzdata: str
+    zones: tuple[str, ...]  # in use
+    sections: tuple[str, ...]
+    amounts: dict[str, int]  # by the name of a refusing resource
+    gates: int
+    hosts: int
+    operations: tuple[int, ...]  # ids of bulk operations and reruns
+
+
+class Transfer(Record, frozen=True):
+    """The progress of one arriving copy."""
+
+    epoch: int
+    count: int = 0  # of staged pieces
+    digest: bytes = b""
+    manifest: Manifest | None = None  # set once it is verified
+    is_installing: bool = False
+    piece: int = 0  # the position of the next unit to install
+    offset: int = 0
+    # For bulk operations whose id is taken on this shard.
+    new_ids: dict[int, int] = msgspec.field(default_factory=dict)
+
+
+class Transfers:
+    """All of it is empty unless a namespace has moved, or has begun to.
+
+    Attributes:
+        incoming: by epoch.
+        pieces: the staged data that is not installed yet, by epoch and number.
+        halts: by namespace, the last periods in which it was quiet or sealed, oldest first.
+        is_installing: whether any copy is partly installed. Eviction then waits.
+        installed_index: of the last entry in which this process installed jobs.
+        purging: a cache of the jobs that each released namespace has left.
+    """
+
+    __slots__ = ("halts", "incoming", "installed_index", "is_installing", "pieces", "purging")
+
+    def __init__(self) -> None:
+        self.incoming: dict[int, Transfer] = {}
+        self.pieces: dict[tuple[int, int], bytes] = {}
+        self.halts: dict[str, tuple[Halt, ...]] = {}
+        self.is_installing = False
+        self.installed_index = 0
+        self.purging: dict[str, list[str]] = {}
+
+    def put(self, transfer: Transfer) -> None:
+        self.incoming[transfer.epoch] = transfer
+        self.is_installing |= transfer.is_installing
+
+    def drop(self, epoch: int) -> None:
+        """Removes a copy, if there is one, with its pieces."""
+        if (transfer := self.incoming.pop(epoch, None)) is not None:
+            for number in range(transfer.piece, transfer.count):
+                self.pieces.pop((epoch, number), None)
+            self.is_installing = any(each.is_installing for each in self.incoming.values())
+
+    def load_piece(self, row: tuple[tuple[int, int], bytes]) -> None:
+        self.pieces[row[0]] = row[1]
+
+    def load_halts(self, row: tuple[str, tuple[Halt, ...]]) -> None:
+        self.halts[row[0]] = row[1]
