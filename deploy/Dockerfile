@@ -18,6 +18,8 @@ COPY --from=build /opt/tocsin /opt/tocsin
 ENV PATH=/opt/tocsin/bin:$PATH
 USER 10001
 EXPOSE 7101 7102 7103 7104
+# Shards 1 to 3, if you add them.
+EXPOSE 7111-7113 7121-7123 7131-7133
 # tini reaps the background processes that shell jobs leave behind.
 ENTRYPOINT ["tini", "--", "tocsin"]
 CMD ["--help"]

@@ -18,6 +18,8 @@ x-node: &node
     timeout: 3s
     start_period: 10m
 
+# With shards, the published ports still serve every namespace. To reach shard 1 while home's
+# process is down, also publish its API port, such as "127.0.0.1:7112:7112".
 services:
   n1:
     <<: *node

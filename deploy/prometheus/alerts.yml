@@ -2,14 +2,16 @@ groups:
   - name: tocsin
     rules:
       - alert: TocsinNoLeader
-        expr: count by (job) (up{job=~"tocsin.*"}) unless max by (job) (tocsin_raft_is_leader) == 1
+        expr: >-
+          (count by (job) (up{job=~"tocsin.*"}) unless max by (job) (tocsin_raft_is_leader) == 1)
+          or max by (job, shard) (tocsin_raft_is_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "No reachable node is the leader"
+          summary: "No reachable node is the leader{{ with $labels.shard }} of shard {{ . }}{{ end }}"
           description: No runs start without one. Bring back a majority of the nodes.
       - alert: TocsinClockUnknown
-        expr: min by (job) (tocsin_clock_known) == 0
+        expr: min by (job, shard) (tocsin_clock_known) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -30,14 +32,14 @@ groups:
           summary: "Prometheus has no Tocsin targets"
           description: Check service discovery, and that the job name starts with tocsin.
       - alert: TocsinAlarm
-        expr: max by (job, kind) (tocsin_alarms) > 0
+        expr: max by (job, shard, kind) (tocsin_alarms) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The cluster has a {{ $labels.kind }} alarm"
           description: tocsin cluster status describes it.
       - alert: TocsinFrequentElections
-        expr: max by (job) (increase(tocsin_raft_leader_changes_total[15m])) > 5
+        expr: max by (job, shard) (increase(tocsin_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "The leader keeps changing"
@@ -49,7 +51,7 @@ groups:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
           description: Run tocsin certs renew.
       - alert: TocsinStorageNearLimit
-        expr: max by (job, kind) (tocsin_stored_bytes{kind!="outputs"} / (tocsin_stored_bytes_limit > 0)) > 0.9
+        expr: max by (job, shard, kind) (tocsin_stored_bytes{kind!="outputs"} / (tocsin_stored_bytes_limit > 0)) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -82,7 +84,7 @@ groups:
           summary: "Queue {{ $labels.queue }} has new dead letters"
           description: See tocsin job list --filter dead_letters=true.
       - alert: TocsinNotificationsDropped
-        expr: max by (job) (tocsin_dropped_events) > max by (job) (tocsin_dropped_events offset 15m)
+        expr: max by (job, shard) (tocsin_dropped_events) > max by (job, shard) (tocsin_dropped_events offset 15m)
         labels: {severity: warning}
         annotations:
           summary: "Notifications were dropped"

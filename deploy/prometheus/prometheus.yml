@@ -16,3 +16,5 @@ scrape_configs:
       credentials_file: prometheus.token
     static_configs:
       - targets: ["a.example:7103", "b.example:7103", "c.example:7103"]
+      # Each shard has its own http ports, which `tocsin shard list -o wide` shows:
+      # - targets: ["a.example:7113", "b.example:7113", "c.example:7113"]

@@ -99,6 +99,24 @@ def test_no_file_can_found_a_second_cluster():
     assert [path for path in files if "--new-cluster" in path.read_text()] == []
 
 
+def test_one_shard_without_a_leader_raises_an_alert(tmp_path):
+    series = {
+        'up{job="tocsin"}': "1x5",
+        'tocsin_raft_is_leader{job="tocsin", shard="0"}': "1x5",
+        'tocsin_raft_is_leader{job="tocsin", shard="1"}': "0x5",
+    }
+    check = {
+        "expr": 'count by (shard) (ALERTS{alertname="TocsinNoLeader", alertstate="firing"})',
+        "eval_time": "5m",
+        "exp_samples": [{"labels": '{shard="1"}', "value": 1}],
+    }
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}]
+    rules = [str(DEPLOY / "prometheus/alerts.yml")]
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": rules, "tests": tests}))
+    assert "SUCCESS" in run("promtool", "test", "rules", tmp_path / "test.yml").stdout
+
+
 def test_each_alert_fires_only_when_it_should(tmp_path):
     rules = DEPLOY / "prometheus/alerts.yml"
     assert re.findall(r"alert: Tocsin(\w+)", rules.read_text()) == list(ALERTS)

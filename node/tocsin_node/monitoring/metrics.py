@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from prometheus_client import (
-    CollectorRegistry,
     Counter,
     Gauge,
 )
@@ -28,6 +27,7 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
+from tocsin_node.monitoring.shard_label import ShardRegistry
 from tocsin_node.monitoring.leader_series import LeaderSeries
 from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
 from tocsin_node.monitoring.probes import Probes
@@ -74,7 +74,9 @@ class Metrics:
         self._tasks: list[asyncio.Task[None]] = []
         self._leader_series: list[LeaderSeries] = []
         self._queues: set[str] = set()  # that are counted by name
-        self.registry = registry = CollectorRegistry()
+        self.registry = registry = ShardRegistry(
+            lambda: replica.config.shard_id if replica.state.sharding.is_sharded else None
+        )
         self._runs = Counter(
             "tocsin_runs", "Finished runs.", ["queue", "outcome"], registry=registry
         )
