@@ -1349,6 +1349,7 @@ class ClusterStatus:
         tzdata_version: The time zone database release that the cluster uses.
         alarms: Conditions that need an operator.
         warnings: Advice that does not indicate degraded service.
+        shard_count: 0 unless a shard was ever added. The counts and alarms cover all shards.
     """
 
     cluster_id: str
@@ -1377,6 +1378,7 @@ class ClusterStatus:
     tzdata_version: str = ""
     alarms: Sequence[str] = ()
     warnings: Sequence[str] = ()
+    shard_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -453,8 +453,8 @@ class FakeClient:
             raise Unavailable(f"{node_id} does not answer")
         return found
 
-    def transfer_leadership(self, target_id: str = "") -> str:
-        self._note("transfer_leadership", target_id)
+    def transfer_leadership(self, target_id: str = "", *, shard: int | None = None) -> str:
+        self._note("transfer_leadership", target_id, *([] if shard is None else [shard]))
         return target_id or "n2"
 
     def backup(self, path: Path, *, progress: Any = None) -> types.Backup:

@@ -83,8 +83,9 @@ def test_the_files_that_the_dockerfile_copies_build_the_wheel(tmp_path):
 def test_the_manifests_match_the_kubernetes_schemas():
     folder = DEPLOY / "kubernetes"
     names = yaml.safe_load((folder / "kustomization.yaml").read_text())["resources"]
+    names.append("shards.yaml")
     objects = [each for name in names for each in yaml.safe_load_all((folder / name).read_text())]
-    assert len(objects) == 5
+    assert len(objects) == 6
     for each in objects:
         kubernetes_validate.validate(each, "1.34", strict=True)
 

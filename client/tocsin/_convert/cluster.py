@@ -56,6 +56,7 @@ def from_status(message: cluster_pb2.GetStatusResponse) -> ClusterStatus:
         tzdata_version=message.tzdata_version,
         alarms=tuple(message.alarms),
         warnings=tuple(message.warnings),
+        shard_count=message.shard_count,
     )
 
 

@@ -89,7 +89,7 @@ async def _ask(
 
 async def _status(link: Link, metadata: Metadata, timeout: float | None) -> tuple[str, str] | None:
     """The leader's id and address, which may be empty; None on failure. Updates the link."""
-    request = cluster_pb2.GetStatusRequest()
+    request = cluster_pb2.GetStatusRequest(own_shard_only=True)
     try:
         call = link.stubs.cluster.GetStatus(request, timeout=timeout, metadata=metadata)
         status = await call

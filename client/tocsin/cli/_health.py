@@ -37,6 +37,7 @@ class Node:
     learner: bool = False
     indirect: bool = False  # reached at an address that the user gave, not at its own
     refusal: str = ""  # why it did not accept the caller's token
+    shard: int | None = None  # to ask the node's process of this shard instead
 
     @contextlib.contextmanager
     def client(self, settings: Settings) -> Iterator[Client]:
@@ -44,7 +45,9 @@ class Node:
         for _ in range(CONNECTIONS_MAX):
             with settings.at(self.api_address).client() as client:
                 if not self.indirect or client.cluster_status(self.api_address).node_id == self.id:
-                    yield client
+                    pin = self.shard
+                    with contextlib.nullcontext() if pin is None else client._pinned(pin):
+                        yield client
                     return
         raise Unavailable(f"{self.api_address} no longer leads to node {self.id}")
 

@@ -83,11 +83,14 @@ def status(ctx: click.Context, settings: Settings) -> None:
         name=health.leader,
         text=lambda: _print_nodes(health),
     )
+    if health.best.shard_count > 1 and settings.output in ("table", "wide"):
+        _print_shards(settings)
     if health.leader and health.restored is not None and settings.output in ("table", "wide"):
         _note_restore_pause(settings)
     if not health.leader:
         reason, remedy = health.why_no_leader()
-        raise NoLeader(f"no leader: {reason}", hint=remedy)
+        where = " in this shard" if health.best.shard_count > 1 else ""
+        raise NoLeader(f"no leader{where}: {reason}", hint=remedy)
     if health.voters_up < len(nodes) or health.alarms:
         ctx.exit(EXIT_DEGRADED)
 
@@ -192,9 +195,12 @@ def leader() -> None:
 
 @leader.command(short_help="Make another node the leader.")
 @click.argument("node", required=False, default="", shell_complete=_complete.nodes)
+@click.option(
+    "--shard", type=click.IntRange(0, 999_999), metavar="ID", help="Its shard.  [default: 0]"
+)
 @global_options
 @pass_settings
-def transfer(settings: Settings, /, *, node: str) -> None:
+def transfer(settings: Settings, /, *, node: str, shard: int | None) -> None:
     """Transfer leadership to NODE, or to any fit, up-to-date node, and print the new leader.
 
     Writes pause for up to three seconds. If NODE is behind, unreachable or unfit, the transfer
@@ -206,7 +212,7 @@ def transfer(settings: Settings, /, *, node: str) -> None:
       tocsin cluster leader transfer n2
     """
     with settings.client() as client:
-        leads = client.transfer_leadership(node)
+        leads = client.transfer_leadership(node, shard=shard)
     _output.show_object(
         settings,
         lambda: {"leaderId": leads},
@@ -382,6 +388,12 @@ def _clock_words(status: ClusterStatus) -> str:
     time = "-" if status.cluster_time is None else f"{status.cluster_time:%Y-%m-%dT%H:%M:%S.%f}"
     source = sources.get(status.clock_source, "source not yet reported by a leader")
     return f"clock {time[:-3]}Z: {source}; tzdata {status.tzdata_version or '-'}"
+
+
+def _print_shards(settings: Settings) -> None:
+    with contextlib.suppress(ApiError), settings.client() as client:
+        leaders = (f"{each.id} {each.leader_id or 'NONE'}" for each in client.list_shards())
+        click.echo(f"leaders by shard: {_output.safe(', '.join(leaders))} (tocsin shard list)")
 
 
 def _note_restore_pause(settings: Settings) -> None:

@@ -98,18 +98,20 @@ class ClusterCalls(ServiceCalls):
         request = cluster_pb2.RemoveMemberRequest(node_id=node_id)
         await self._pool.call(lambda s: s.cluster.RemoveMember, request, within=self.timeout)
 
-    async def transfer_leadership(self, target_id: str = "") -> str:
+    async def transfer_leadership(self, target_id: str = "", *, shard: int | None = None) -> str:
         """Makes another node the leader, and returns its ID. Writes wait for up to 3 seconds.
 
         Args:
             target_id: The node to make leader. Default: any node that is fit and caught up.
+            shard: Default: the shard whose ports the client was given, normally home.
 
         Raises:
             NotFound: The node is not a member.
             FailedPrecondition: The node lags (TARGET_NOT_CAUGHT_UP), is unreachable or is unfit.
         """
         request = cluster_pb2.TransferLeadershipRequest(target_id=target_id)
-        response = await self._pool.call(
+        pool = self._pool if shard is None else self._pool.for_shard(shard)
+        response = await pool.call(
             lambda s: s.cluster.TransferLeadership, request, within=self.timeout
         )
         return response.leader_id

@@ -389,12 +389,17 @@ Global___RemoveMemberResponse: _TypeAlias = RemoveMemberResponse  # noqa: Y015
 class GetStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    OWN_SHARD_ONLY_FIELD_NUMBER: _builtins.int
+    own_shard_only: _builtins.bool
+    """Leave out the counts and alarms of the other shards, which takes less time."""
     def __init__(
         self,
+        *,
+        own_shard_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["own_shard_only", b"own_shard_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -430,6 +435,7 @@ class GetStatusResponse(_message.Message):
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    SHARD_COUNT_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The cluster ID in `cluster.yaml`."""
     node_id: _builtins.str
@@ -475,6 +481,10 @@ class GetStatusResponse(_message.Message):
     """The number of retained runs that ended as FAILED."""
     membership_index: _builtins.int
     """Log index of the last membership change; 0 if there has been none."""
+    shard_count: _builtins.int
+    """0 unless a shard was ever added. The counts and alarms above then cover all shards, while the
+    leader, term and indexes are those of the shard whose port was called.
+    """
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """Sorted by ID."""
@@ -530,10 +540,11 @@ class GetStatusResponse(_message.Message):
         dead_letter_count: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         membership_index: _builtins.int = ...,
+        shard_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_time", b"cluster_time", "restored", b"restored", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "membership_index", b"membership_index", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "worker_count", b"worker_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "alarms", b"alarms", "alert_count", b"alert_count", "applied_index", b"applied_index", "clock_source", b"clock_source", "cluster_id", b"cluster_id", "cluster_time", b"cluster_time", "commit_index", b"commit_index", "dead_letter_count", b"dead_letter_count", "has_quorum", b"has_quorum", "incarnation", b"incarnation", "job_count", b"job_count", "leader_id", b"leader_id", "members", b"members", "membership_index", b"membership_index", "node_id", b"node_id", "process_id", b"process_id", "rejoining", b"rejoining", "restored", b"restored", "shard_count", b"shard_count", "term", b"term", "trusted_node", b"trusted_node", "tzdata_version", b"tzdata_version", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "worker_count", b"worker_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

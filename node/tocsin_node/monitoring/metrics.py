@@ -27,10 +27,10 @@ from prometheus_client.utils import floatToGoString
 
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
 from tocsin_node.core.store.state import State
-from tocsin_node.monitoring.shard_label import ShardRegistry
 from tocsin_node.monitoring.leader_series import LeaderSeries
 from tocsin_node.monitoring.metrics_http import MetricsServer, Protection
 from tocsin_node.monitoring.probes import Probes
+from tocsin_node.monitoring.shard_label import ShardRegistry
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.loop_monitor import StallCause
 from tocsin_node.runtime.tasks import keep_running

@@ -31,7 +31,8 @@ class ShardRegistry(CollectorRegistry):
             return
         for metric in map(copy.copy, metrics):  # a collector may keep and return the same object
             metric.samples = [
-                each._replace(labels={**each.labels, "shard": str(shard)}) for each in metric.samples
+                each._replace(labels={**each.labels, "shard": str(shard)})
+                for each in metric.samples
             ]
             yield metric
 

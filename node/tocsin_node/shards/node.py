@@ -6,7 +6,9 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
+from tocsin_node.shards.clocks import Clocks
 from tocsin_node.shards.copies.wiring import Copies
+from tocsin_node.shards.host_status import HostStatus
 from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
@@ -26,6 +28,8 @@ class ShardNode:
         self.service = ShardService()
         self.routing = Routing(self.replica, peers, procedures)
         self.service.implement("GetDirectory", self.routing.directory.get)
+        HostStatus(self.replica, self.routing)
+        Clocks(self.replica, self.routing)
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)

@@ -11,6 +11,7 @@ from shlex import quote
 
 from tocsin.cli._health import Health
 from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
+from tocsin.shards import Shard, ShardState
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 
 SYNC_WARNING = timedelta(milliseconds=50)
@@ -25,6 +26,7 @@ _ALARM_FIXES = {
     "root_admins": "correct the node's cluster file, and run tocsin config validate",
     "limits": "reduce the named namespace's usage or give it a quota, or raise the limit",
     "planning": "tocsin job list --filter alert=true shows the jobs",
+    "shards": "check the named node's log; tocsin shard list shows every shard",
     "replication": "check the named node's log and disk; rejoin it if its data is damaged",
 }
 
@@ -172,6 +174,22 @@ def quorum(health: Health) -> Iterator[Finding]:
             fix = "edit the cluster file, and restart the nodes one at a time"
             for text in answer.warnings:
                 yield Finding("settings", "cluster", text, Level.WARNING, fix)
+
+
+def shard(one: Shard, alarms: Iterable[str]) -> Iterator[Finding]:
+    name = f"shard {one.id}"
+    if one.state is ShardState.FOUNDING:
+        fix = f"repeat tocsin shard add, or run tocsin shard remove {one.id}"
+        yield Finding("shards", name, f"it is still founding: {one.error}", Level.WARNING, fix)
+        return
+    unlinked = [text.partition(": ")[2] for text in alarms if text.startswith(f"{name}: leader ")]
+    yield from listed(
+        "shards",
+        name,
+        filter(None, [one.error, *unlinked]),
+        otherwise=f"{one.leader_id} is the leader",
+        fix="check the nodes' logs, and open the shard's ports: tocsin shard list -o wide",
+    )
 
 
 def clocks(members: Sequence[Member], limit: timedelta) -> Iterator[Finding]:

@@ -62,8 +62,28 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
         yield from _checks.clocks(health.best.members, limit)
     if leader in visited and len(visited) > 1:
         yield from _compare_states(settings, visited, leader)
+    if health.best.shard_count > 1:
+        yield from _survey_shards(settings, health, visited)
     if leader:
         yield from _survey_work(settings)
+
+
+def _survey_shards(
+    settings: Settings, health: Health, nodes: Mapping[str, Node]
+) -> Iterator[Finding]:
+    """The nodes' own reports have covered the alarms of all shards."""
+    try:
+        with settings.client() as client:
+            shards = client.list_shards()
+    except ApiError as error:
+        yield Finding("shards", "cluster", error.message, Level.SKIPPED, _fix(error))
+        return
+    for shard in shards:
+        yield from _checks.shard(shard, health.alarms)
+        if shard.id and shard.leader_id in nodes and len(nodes) > 1:
+            pinned = {name: replace(node, shard=shard.id) for name, node in nodes.items()}
+            for each in _compare_states(settings, pinned, shard.leader_id):
+                yield replace(each, subject=f"{each.subject} in shard {shard.id}")
 
 
 def _survey_work(settings: Settings) -> Iterator[Finding]:

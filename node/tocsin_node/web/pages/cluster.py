@@ -8,10 +8,11 @@ from collections import defaultdict
 from starlette.responses import Response
 
 from tocsin.errors import ApiError
-from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, worker_pb2
+from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, shard_pb2, worker_pb2
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 100
+MOVES_SHOWN = 10
 QUEUE_STALLS = ("queue_paused", "not_granted", "no_worker", "stranded")  # their subject is a queue
 
 
@@ -40,7 +41,13 @@ async def queues(view: View) -> Response:
 
 
 async def members(view: View) -> Response:
-    return view.render("cluster", statuses=await view.statuses(), unavailable=False)
+    statuses = await view.statuses()
+    shards, moves = [], []
+    if statuses and statuses[0].shard_count and view.has("monitor"):
+        shards = (await view.call(shard_pb2.ListShardsRequest())).shards
+        if not shards[0].error:  # home records the moves
+            moves = (await view.call(shard_pb2.ListMovesRequest())).moves[:MOVES_SHOWN]
+    return view.render("cluster", statuses=statuses, shards=shards, moves=moves, unavailable=False)
 
 
 async def access_log(view: View) -> Response:

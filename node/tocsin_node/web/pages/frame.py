@@ -33,10 +33,11 @@ class Quorum:
     async def check(self, view: View) -> None:
         """Chooses where the view reads. Raises Unavailable once data is too stale to show."""
         if time.monotonic() - self._checked > CHECK_EVERY_S:
-            request = cluster_pb2.GetStatusRequest()
+            request = cluster_pb2.GetStatusRequest(own_shard_only=True)
             status = await sessions.call(view.request, request, within=READ_S, follower=True)
             self._follower_in_touch = bool(status.leader_id and status.has_quorum)
-            has_leader = self._follower_in_touch or any(
+            # With shards, each page says which of them did not answer.
+            has_leader = (self._follower_in_touch or status.shard_count > 1) or any(
                 each.leader_id and each.has_quorum for each in await view.statuses()
             )
             self._checked = time.monotonic()
