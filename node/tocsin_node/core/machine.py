@@ -205,6 +205,7 @@ def _shard_refusal(state: State, command: Command) -> Rejected | None:
         ownership.command_refusal(state, command)
         or ties.batch_refusal(state, command)
         or anchors.gate_refusal(state, command)
+        or placement.first_write_refusal(state, command)
     )
 
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from heapq import merge
+from typing import Protocol
 
 from tocsin.v1 import queue_pb2
 from tocsin_node import admission
@@ -17,8 +19,10 @@ from tocsin_node.admission import CONCURRENT_MAX, RequestError, Violations
 from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import DAY_MS, SECOND_MS, ScopeKind, ScopeLimits, namespace_of
+from tocsin_node.core.rules import anchors
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.replica import Replica
+from tocsin_node.service import status
 from tocsin_node.service._filters import queue_filter
 from tocsin_node.service._pages import SORTED_AT_ONCE, Page, Slices, decode_token, encode_token
 from tocsin_node.service.access.caller import Caller, Role
@@ -48,6 +52,16 @@ class _Limits:
     burst: int
 
 
+class Sharing(Protocol):
+    """What a change to a queue needs from the other shards; see shards/queues.py."""
+
+    async def check_limit(self, queue: str, timeout_s: float) -> None: ...
+
+    def limiting(self, queue: str, timeout_s: float) -> AbstractAsyncContextManager[None]: ...
+
+    async def confirm(self, queue: str, timeout_s: float) -> None: ...
+
+
 class QueueService(ServiceBase):
     """Serves from the replica of this node; which calls reach it, the edge decides.
 
@@ -61,6 +75,7 @@ class QueueService(ServiceBase):
         super().__init__(replica)
         self._slices = slices
         self._workers = workers
+        self.sharing: Sharing | None = None  # set by the server
 
     # -- changes -------------------------------------------------------------------------------
 
@@ -75,8 +90,11 @@ class QueueService(ServiceBase):
         body = (kind, name, etag, *_parts(limits))
         key = self._key(context, "UpdateQueue", request.request_id, faults, *body)
         faults.refuse_if_any()
+        sharing = self._sharing(kind, name) if limits.max_held or limits.rate_runs else None
         if request.validate_only:
             await self._fresh(False, context)
+            if sharing is not None:
+                await sharing.check_limit(name, context.timeout_s())
             return queue_pb2.UpdateQueueResponse(queue=self._proposed(kind, name, etag, limits))
         command = commands.SetGate(
             key,
@@ -88,7 +106,12 @@ class QueueService(ServiceBase):
             limits.burst,
             limits.rate_interval_ms,
         )
-        return queue_pb2.UpdateQueueResponse(queue=await self._set(command, context))
+        if sharing is None or self._repeated(key) is not None:
+            await self._execute(command, context)
+        else:
+            async with sharing.limiting(name, context.timeout_s()):
+                await self._execute(command, context)
+        return queue_pb2.UpdateQueueResponse(queue=await self._confirmed(kind, name, context))
 
     async def PauseQueue(  # noqa: N802
         self, request: queue_pb2.PauseQueueRequest, context: CallContext
@@ -104,7 +127,8 @@ class QueueService(ServiceBase):
         if until_ms and self._repeated(key) is None:
             check_pause_end(until_ms, self._replica.clock.now_ms())
         command = commands.PauseGate(key, kind, name, True, note, until_ms)
-        return queue_pb2.PauseQueueResponse(queue=await self._set(command, context))
+        await self._execute(command, context)
+        return queue_pb2.PauseQueueResponse(queue=await self._confirmed(kind, name, context))
 
     async def ResumeQueue(  # noqa: N802
         self, request: queue_pb2.ResumeQueueRequest, context: CallContext
@@ -116,12 +140,9 @@ class QueueService(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(False, context)
         gate = self._replica.state.gates.get((kind, name))
-        if gate is None or not gate.paused:
-            return queue_pb2.ResumeQueueResponse(
-                queue=await self._shown(kind, name, context.caller)
-            )
-        command = commands.PauseGate(key, kind, name, False, "")
-        return queue_pb2.ResumeQueueResponse(queue=await self._set(command, context))
+        if gate is not None and gate.paused:
+            await self._execute(commands.PauseGate(key, kind, name, False, ""), context)
+        return queue_pb2.ResumeQueueResponse(queue=await self._confirmed(kind, name, context))
 
     async def DeleteQueue(  # noqa: N802
         self, request: queue_pb2.DeleteQueueRequest, context: CallContext
@@ -133,13 +154,23 @@ class QueueService(ServiceBase):
         key = self._key(context, "DeleteQueue", request.request_id, faults, kind, name, etag)
         faults.refuse_if_any()
         await self._execute(commands.DeleteGate(key, kind, name, etag), context)
+        if (sharing := self._sharing(kind, name)) is not None:
+            await sharing.confirm(name, context.timeout_s())
         return queue_pb2.DeleteQueueResponse()
 
-    async def _set(
-        self, command: commands.SetGate | commands.PauseGate, context: CallContext
-    ) -> queue_pb2.Queue:
-        await self._execute(command, context)
-        return await self._shown(command.kind, command.name, context.caller)
+    def _sharing(self, kind: ScopeKind, name: str) -> Sharing | None:
+        """None unless other shards have the queue too. Raises WRONG_SHARD outside home."""
+        if kind is not ScopeKind.QUEUE:
+            return None
+        if self._replica.config.shard_id:
+            raise status.of_rejected(anchors.not_home(name))
+        return self.sharing if self._replica.state.sharding.is_sharded else None
+
+    async def _confirmed(self, kind: ScopeKind, name: str, context: CallContext) -> queue_pb2.Queue:
+        """The queue, once every shard has it."""
+        if (sharing := self._sharing(kind, name)) is not None:
+            await sharing.confirm(name, context.timeout_s())
+        return await self._shown(kind, name, context.caller)
 
     def _proposed(self, kind: ScopeKind, name: str, etag: int, limits: _Limits) -> queue_pb2.Queue:
         """What an update would store, which the state machine would not refuse now."""

@@ -12,6 +12,7 @@ from tocsin_node.shards.host_status import HostStatus
 from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
+from tocsin_node.shards.queues import SharedQueues
 from tocsin_node.shards.routing import Routing
 from tocsin_node.shards.service import ShardService
 
@@ -33,6 +34,7 @@ class ShardNode:
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)
+        self.queues = SharedQueues(group, peers, procedures, self.copies)
         self.lifecycle = Lifecycle(self)
 
     async def _execute(self, encoded: bytes) -> Executed:

@@ -108,7 +108,9 @@ class SharedQueues:
             jobs: the name and queue of each.
         """
         state, loop = self._replica.state, asyncio.get_running_loop()
-        wanted = {queue: namespace_of(job) for job, queue in jobs if queue in state.sharding.anchors}
+        wanted = {
+            queue: namespace_of(job) for job, queue in jobs if queue in state.sharding.anchors
+        }
         until_s = loop.time() + min(WAIT_S_MAX, timeout_s / 2)
         for queue, namespace in wanted.items():
             refused = anchors.use_refusal(state, namespace, queue)

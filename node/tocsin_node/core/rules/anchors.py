@@ -62,10 +62,11 @@ def gate_refusal(state: State, command: c.Command) -> Rejected | None:
     if state.sharding.shard_id != HOME:
         if isinstance(command, c.PauseGate) and command.until_ms and not command.paused:
             return None  # a timed pause ends even while home is down
-        return _not_home(command.name)
+        return not_home(command.name)
     if isinstance(command, c.SetGate) and (command.max_held or command.rate_runs):
         anchor = state.sharding.anchors.get(command.name)
-        if anchor is None or (anchor.closed_index and not is_limited(state, command.name)):
+        is_open = anchor is not None and not anchor.closed_index
+        if not (is_open or is_limited(state, command.name) or state.requests.find(command.request)):
             return _changed(command.name)
     return None
 
@@ -86,7 +87,7 @@ def anchor_all(state: State) -> None:
 def close_queue(state: State, command: c.CloseQueue) -> Result:
     """Yields the index that `OpenQueue` must name."""
     if state.sharding.shard_id != HOME:
-        return _not_home(command.queue)
+        return not_home(command.queue)
     anchor = state.sharding.anchors.get(command.queue, Anchor(command.queue, ""))
     state.sharding.put(replace(anchor, closed_index=state.index))
     return Applied(state.index)
@@ -94,7 +95,7 @@ def close_queue(state: State, command: c.CloseQueue) -> Result:
 
 def open_queue(state: State, command: c.OpenQueue) -> Result:
     if state.sharding.shard_id != HOME:
-        return _not_home(command.queue)
+        return not_home(command.queue)
     sharding, queue = state.sharding, command.queue
     anchor = sharding.anchors.get(queue)
     if anchor is None or anchor.closed_index != command.closed_index:
@@ -108,7 +109,7 @@ def open_queue(state: State, command: c.OpenQueue) -> Result:
     return Applied()
 
 
-def _not_home(queue: str) -> Rejected:
+def not_home(queue: str) -> Rejected:
     message = f"only shard {HOME} can change queue {queue}"
     return Rejected(Reason.WRONG_SHARD, message, {"queue": queue, "shard": str(HOME)})
 

@@ -109,17 +109,17 @@ def located(state: State, namespace: str) -> int | None:
 
 
 def _has_data(state: State, namespace: str) -> bool:
-    if state.access.enabled:
-        has_fences = namespace in state.fences.held
-    else:
-        has_fences = any(resource.startswith(f"{namespace}/") for resource in state.fences)
-    return bool(
-        has_fences
-        or state.jobs_by_namespace.get(namespace)
-        or state.usage.calendars.get(namespace)
+    if (
+        namespace in state.jobs_by_namespace
+        or namespace in state.usage.calendars
         or (ScopeKind.NAMESPACE, namespace) in state.gates
         or namespace in state.requests.owners
-    )
+    ):
+        return True
+    if state.access.enabled:
+        return namespace in state.fences.held
+    prefix = f"{namespace}/"
+    return any(resource.startswith(prefix) for resource in state.fences)
 
 
 def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected | None:

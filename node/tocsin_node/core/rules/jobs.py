@@ -176,7 +176,9 @@ def apply_jobs(state: State, command: ApplyJobs) -> Result:
     results = tuple(
         item if isinstance(item, str) else _apply_job(state, item) for item in command.items
     )
-    checks.remember(state, command.request, outcomes(results))
+    # An earlier item can make a later one wait, by taking the last job out of a closed queue.
+    if not any(getattr(each, "reason", None) is Reason.NAMESPACE_MOVING for each in results):
+        checks.remember(state, command.request, outcomes(results))
     return Applied(results)
 
 

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
-from tocsin_node.core.command import AdoptNamespace, PlaceNamespace
+from tocsin_node.core.command import (
+    AdoptNamespace,
+    ApplyJobs,
+    Command,
+    CreateJob,
+    CreateJobs,
+    PauseGate,
+    PlaceNamespace,
+    SetCalendar,
+    SetGate,
+)
+from tocsin_node.core.model import DEFAULT_NAMESPACE
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import exclusive, fence_ties, ownership
+from tocsin_node.core.rules import exclusive, fence_ties, ownership, touches
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, ShardState
 from tocsin_node.core.store.state import State
 
 PLACEMENTS_MAX = 100_000  # rows of the directory
+
+_CREATING = (CreateJob, CreateJobs, ApplyJobs, SetCalendar, SetGate, PauseGate)
 
 
 def place_namespace(state: State, command: PlaceNamespace) -> Result:
@@ -39,16 +52,41 @@ def _choose(state: State, command: PlaceNamespace) -> int | Rejected:
     if len(state.sharding.directory) >= PLACEMENTS_MAX:
         message = f"a sharded cluster can have at most {PLACEMENTS_MAX} namespaces"
         return Rejected(Reason.QUOTA_EXCEEDED, message)
-    groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
-    for other in groups.get(command.namespace, ()):
-        if fence_ties.is_moving(state, other):
-            return ownership.moving(other)
-        if (located := fence_ties.located(state, other)) is not None:
-            return located
+    if (tied := _shard_of_ties(state, command.namespace)) is not None:
+        return tied
     shard = state.sharding.shard(command.shard)
     if shard is None or shard.state is not ShardState.ACTIVE:
         return Rejected(Reason.SHARD_NOT_FOUND, f"there is no active shard {command.shard}")
     return shard.id
+
+
+def _shard_of_ties(state: State, namespace: str) -> int | Rejected | None:
+    groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
+    for other in groups.get(namespace, ()):
+        if fence_ties.is_moving(state, other):
+            return ownership.moving(other)
+        if (shard := fence_ties.located(state, other)) is not None:
+            return shard
+    return None
+
+
+def first_write_refusal(state: State, command: Command) -> Rejected | None:
+    """A write that skipped the placement must not keep a namespace at home, away from its ties."""
+    if state.sharding.shard_id != HOME or not isinstance(command, _CREATING):
+        return None
+    for namespace in touches.namespaces(state, command):
+        may_have_ties = namespace in state.access.namespaces or namespace == DEFAULT_NAMESPACE
+        if may_have_ties and fence_ties.located(state, namespace) is None:
+            tied = _shard_of_ties(state, namespace)
+            if isinstance(tied, Rejected):
+                return tied
+            if tied not in (None, HOME):
+                message = (
+                    f"a fence prefix ties the new namespace {namespace} to shard {tied}; send "
+                    "the request again without naming a shard"
+                )
+                return Rejected(Reason.SHARDS_TIED, message, {"namespace": namespace})
+    return None
 
 
 def adopt_namespace(state: State, command: AdoptNamespace) -> Result:

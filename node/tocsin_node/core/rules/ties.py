@@ -14,6 +14,7 @@ from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import anchors, fence_ties, ownership
 from tocsin_node.core.rules.fence_ties import Tie
+from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.links import foreign_jobs
 from tocsin_node.core.store.state import State
 
@@ -117,6 +118,20 @@ def _other_shard(state: State, name: str, job: str) -> Rejected:
         return fence_ties.tie_refusal(problem, namespace_of(job), here)
     problem = f"{name} is in shard {here} and depends on {job} in shard {shard}"
     return fence_ties.tie_refusal(problem, namespace_of(name), shard)
+
+
+def is_settled_by_writing(state: State, name: str, rejected: Rejected) -> bool:
+    """Whether a dry run should ignore a refusal.
+
+    A real write first claims an unused queue, and places a new namespace with its ties.
+    """
+    if rejected.reason is Reason.NAMESPACE_MOVING:
+        return "queue" in rejected.detail
+    return (
+        rejected.reason is Reason.SHARDS_TIED
+        and state.sharding.shard_id == HOME
+        and fence_ties.located(state, namespace_of(name)) is None
+    )
 
 
 def batch_refusal(state: State, command: c.Command) -> Rejected | None:

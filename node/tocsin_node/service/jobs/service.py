@@ -34,7 +34,7 @@ class JobService:
         waits_for: Callable[[Run], str] = lambda run: "",
         may_plan_zones: Callable[[], bool] = lambda: True,
     ) -> None:
-        writes = JobWrites(replica, zones, may_plan_zones, stalls)
+        self.writes = writes = JobWrites(replica, zones, may_plan_zones, stalls)
         self.CreateJob = writes.CreateJob
         self.UpdateJob = writes.UpdateJob
         self.ApplyJobs = writes.ApplyJobs

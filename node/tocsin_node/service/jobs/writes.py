@@ -8,7 +8,7 @@ that of a node which has lost its office without having noticed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import cast
 
 from msgspec.structs import replace
@@ -22,7 +22,7 @@ from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules import checks, dependants
+from tocsin_node.core.rules import checks, dependants, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
@@ -38,6 +38,9 @@ from tocsin_node.service.jobs import _apply, _pauses
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
 from tocsin_node.service.stalls.service import Stalls
+
+# Takes the names and queues of jobs, and a timeout; see shards/queues.py.
+ClaimQueues = Callable[[Iterable[tuple[str, str]], float], Awaitable[None]]
 
 
 class JobWrites(ServiceBase):
@@ -56,6 +59,7 @@ class JobWrites(ServiceBase):
         self._is_dev = replica.config.is_dev
         self._may_plan_zones = may_plan_zones
         self._reader = _apply.Reader(replica.config)
+        self.claim_queues: ClaimQueues | None = None  # set by the server
         self._shapes = Shapes(lambda: replica.state, self._resolved)
 
     async def CreateJob(  # noqa: N802
@@ -79,6 +83,7 @@ class JobWrites(ServiceBase):
 
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())
+            await self._claim([(name, spec.queue)], context)
         job = await self._change(decide, context)
         return job_pb2.CreateJobResponse(job=self._shown(job, name))
 
@@ -131,6 +136,7 @@ class JobWrites(ServiceBase):
 
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())
+            await self._claim([(name, spec.queue)], context)
         changed = await self._change(decide, context, name=name)
         if isinstance(changed, job_pb2.UpdateJobResponse):
             response = changed
@@ -163,6 +169,8 @@ class JobWrites(ServiceBase):
                 await time_slice.pause()
         shapes = {id(one.shape): one.shape for one in wanted if isinstance(one, Wanted)}
         await self._zones.know(shapes.values(), timeout=context.timeout_s())
+        jobs = (one for one in wanted if isinstance(one, Wanted))
+        await self._claim(((one.name, one.shape.queue) for one in jobs), context)
         for one in wanted if self._replica.state.wide_active else ():
             if isinstance(one, Wanted):
                 await self._reach(one.name, context)
@@ -188,6 +196,10 @@ class JobWrites(ServiceBase):
                 result.status.CopyFrom(status.to_status(outcome.refusal, status.ITEM_BYTES_MAX))
                 await time_slice.pause_if_expired()  # shortening a long error is slow
         return response
+
+    async def _claim(self, jobs: Iterable[tuple[str, str]], context: CallContext) -> None:
+        if self.claim_queues is not None and self._replica.state.sharding.anchors:
+            await self.claim_queues(jobs, context.timeout_s())
 
     def _require_permission(self, context: CallContext, name: str, spec: JobSpec) -> None:
         context.caller.require_job(self._replica.state.access, name, spec, is_dev=self._is_dev)
@@ -402,7 +414,7 @@ class JobWrites(ServiceBase):
         if state.schema < commands.SCHEMA:
             self._require_support(spec)
         rejected = None if in_batch else dependants.refusal(state, name, spec, before)
-        if rejected is not None:
+        if rejected is not None and not ties.is_settled_by_writing(state, name, rejected):
             raise status.of_rejected(rejected)
         _require_calendars(state, spec)
         if before is None:
