@@ -153,8 +153,11 @@ class QueueService(ServiceBase):
         etag = admission.etag(request.etag, "etag", faults)
         key = self._key(context, "DeleteQueue", request.request_id, faults, kind, name, etag)
         faults.refuse_if_any()
+        sharing = self._sharing(kind, name)
+        if sharing is not None and (kind, name) not in self._replica.state.gates:
+            await sharing.confirm(name, context.timeout_s())  # an earlier call may have deleted it
         await self._execute(commands.DeleteGate(key, kind, name, etag), context)
-        if (sharing := self._sharing(kind, name)) is not None:
+        if sharing is not None:
             await sharing.confirm(name, context.timeout_s())
         return queue_pb2.DeleteQueueResponse()
 
