@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.support.shard_machines import Machines, new_machine
 from tocsin_node.core import batch, machine, snapshot
 from tocsin_node.core import command as c
-from tocsin_node.core.model import AttemptOutcome, CalendarSpec, FanOut, JobSpec, ScopeKind
+from tocsin_node.core.model import AttemptOutcome, CalendarSpec, FanOut, JobSpec, Overlap, ScopeKind
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules import placement, touches
 from tocsin_node.core.sharding import Phase, Placement, ShardState
@@ -164,7 +164,7 @@ def test_a_group_is_refused_item_by_item(shards):
 
 def test_a_quiet_namespace_starts_nothing_but_takes_reports_and_edits(shards):
     m = shards[1]
-    m.create(JOB, overlap="allow")
+    m.create(JOB, overlap=Overlap.ALLOW)
     m.create("a/parts", fan_out=FanOut(2))
     held, waiting, parent = m.trigger(JOB).name, m.trigger(JOB).name, m.trigger("a/parts").name
     token = m.grant(held)

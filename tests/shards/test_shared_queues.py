@@ -99,7 +99,8 @@ async def test_an_unused_limit_goes_to_the_shard_that_asks_first(clients):
     await two.create_job(job("x/job"))
     await refused(one.create_job(job("a/job")), "SHARDS_TIED")
     await two.delete_job("x/job")
-    await one.apply_jobs([job("a/job")])
+    with one._pinned(1):
+        await one.apply_jobs([job("a/job")])
     assert (await one.get_job("a/job")).queue == "q"
 
 

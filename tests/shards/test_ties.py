@@ -9,7 +9,7 @@ from tests.support.shard_machines import Machines, new_machine
 from tocsin_node.core import command as c
 from tocsin_node.core import machine, snapshot
 from tocsin_node.core.access import NamespacePolicy
-from tocsin_node.core.model import After, JobSpec, Need, ScopeKind
+from tocsin_node.core.model import After, JobSpec, Need, Overlap, ScopeKind
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.rules import fence_ties, ties
 from tocsin_node.core.sharding import Anchor, Phase
@@ -155,7 +155,7 @@ def test_the_limit_follows_its_namespace(shards):
     shards.set_phase(2, "a", Phase.ACTIVE, peer=1)
     assert named_move(shards[1].one(creation("b/job", queue="q"))) == "b --to 2"
     m = shards[2]
-    m.create("x/job", queue="q", overlap="allow")
+    m.create("x/job", queue="q", overlap=Overlap.ALLOW)
     m.grant(m.trigger("x/job").name)
     assert m.refused(c.Grant(m.trigger("x/job").name, "w", "w")) is Reason.BLOCKED
 
@@ -210,7 +210,7 @@ def test_a_copy_does_not_refill_a_rate_limit(shards):
     shards.limit("q", "a")
     home.done(c.SetGate(home.request(), QUEUE, "q", 0, 0, 1, 1, 60_000))
     shards.copy()
-    m.create("a/job", queue="q", overlap="allow")
+    m.create("a/job", queue="q", overlap=Overlap.ALLOW)
     m.grant(m.trigger("a/job").name)
     home.done(c.PauseGate(home.request(), QUEUE, "q", False, ""))
     shards.copy()
@@ -250,7 +250,7 @@ def test_runs_of_an_earlier_definition_count_as_users(shards):
 
 def advance(m, job, resource):
     if job not in m.state.jobs:
-        m.create(job, overlap="allow")
+        m.create(job, overlap=Overlap.ALLOW)
     run = m.trigger(job).name
     return m.one(c.AdvanceFence(run, m.grant(run), resource, 60_000))
 
@@ -272,7 +272,9 @@ def test_without_auth_a_fence_lives_with_the_namespace_in_its_name_or_at_home(sh
 def grant(shards, merge=True, **prefixes):
     home = shards[0]
     home.done(c.EnableAuth())
-    policies = tuple(NamespacePolicy(name, ("q",), tuple(each)) for name, each in prefixes.items())
+    policies = tuple(
+        NamespacePolicy(name, ("default",), tuple(each)) for name, each in prefixes.items()
+    )
     result = home.one(c.ApplyAccess(home.request(), namespaces=policies, merge=merge))
     shards.copy()
     return result
