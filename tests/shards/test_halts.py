@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 
 import pytest
 
 from tests.support import transfers
+from tests.support.leader import JOB, Node, until, virtual
 from tests.support.machine import NAME, T0, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
-from tocsin_node.core.model import Cause, Misfire, Need, Overlap
+from tocsin_node.core.model import Cause, FanOut, Misfire, Need, Outcome, Overlap
+from tocsin_node.core.movement import Departure, Step
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules import halts, lease, needs
 from tocsin_node.core.store.state import State
+from tocsin_node.leader import hosts
 from tocsin_node.planning import planner
 
 
@@ -113,6 +117,42 @@ def test_a_run_that_began_before_a_halt_still_causes_skips():
     m.halt(10)
     m.due(0)
     assert m.ledger() == [("RUN", 1, ""), ("SKIPPED", 1, "")]
+
+
+def test_a_halt_causes_no_skip_on_a_host(m):
+    m.done(c.JoinHost("a", ("default",), "", ()))
+    m.create(overlap=Overlap.SKIP, fan_out=FanOut(host_wait_ms=60_000))
+    m.halt(25)
+    m.due(0)
+    for parent in m.runs():
+        m.done(c.AdvanceParent(parent.name))
+    lane = [m.state.runs[name] for name in m.state.families.lanes[NAME, "a"]]
+    assert list(hosts._overlap_ends(m.state, lane, lane)) == [(lane[0], hosts._COVERED)]
+
+
+def test_a_halt_is_left_out_while_it_lasts():
+    m = Halting(is_moved=False)
+    job = m.create(misfire_grace_ms=1_000)
+    m.state.moves.put(Departure(1, ("default",), 1, False, T0, T0, Step.QUIET, 1, T0))
+    assert halts.with_grace(m.state, job, T0 + 9_000).template.misfire_grace_ms == 10_000
+
+
+@virtual
+async def test_the_leader_runs_what_came_due_during_a_halt():
+    async with Node() as node:
+        await node.propose(c.UseSchema(6))
+        options = {"misfire": Misfire.SKIP, "misfire_grace_ms": 1_000, "overlap": Overlap.ALLOW}
+        await node.create(every_s=10, start_deadline_ms=2_000, **options)
+        from_ms = node.state.time_ms
+        await node.depose()
+        await asyncio.sleep(35)
+        node.state.time_ms = node.replica.clock.now_ms()
+        transfer.excuse(node.state, "default", from_ms)
+        node.elect()
+        await until(lambda: node.state.runs)
+        await asyncio.sleep(1)
+        assert [each.outcome for each in node.state.ledger[JOB].ranges] == [Outcome.RUN] * 3
+        await until(lambda: not node.state.waiting, within_s=2)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -379,6 +379,16 @@ def test_a_watch_from_before_a_move_is_not_answered_from_the_targets_feed():
     assert m.state.feed.changed_after(m.state.index, 10) == []
 
 
+def test_a_watch_that_resumes_on_the_target_learns_of_the_sources_evictions():
+    m = shard()
+    m.limits(runs_per_job=1)
+    m.create()
+    revision = m.state.runs[finish(m)].revision
+    finish(m)
+    move(m)
+    assert m.state.feed.dropped_revision == revision
+
+
 def test_buckets_stay_in_order_whatever_the_order_of_their_keys(monkeypatch):
     monkeypatch.setattr(buckets, "CHUNK_KEYS", 2)
     stored = buckets.Buckets()

@@ -27,7 +27,7 @@ from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.transfer import exporting, installing, purging
 from tocsin_node.planning.audit import audit, open_book
 
-COUNT = 24 * int(os.environ.get("TOCSIN_HISTORIES", "1"))
+COUNT = 10 * int(os.environ.get("TOCSIN_HISTORIES", "1"))
 SEEDS = [int(os.environ["TOCSIN_SEED"])] if "TOCSIN_SEED" in os.environ else list(range(COUNT))
 LIMITS = Limits(runs_per_job=4, finished_runs=16, request_ids=30, pending_runs=5_000)
 

@@ -9,9 +9,10 @@ from typing import NamedTuple
 
 from tocsin_node.core.command import Command, EndChildren, HostsAbsent, JoinHost
 from tocsin_node.core.model import Overlap, Run, RunState
-from tocsin_node.core.rules import hosts
+from tocsin_node.core.rules import halts, hosts
 from tocsin_node.core.rules.children import HOST_ABSENT
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, REPLACED
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.loop import SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
@@ -162,7 +163,7 @@ class Hosts(LeaderLoop):
                 yield run, _ABSENT
             self._expect(until_ms)
         if queued and len(lane) > 1 and self._is_served(host, queued[-1]):
-            yield from _overlap_ends(lane, queued)
+            yield from _overlap_ends(self._replica.state, lane, queued)
 
     def _is_served(self, host: str, run: Run) -> bool:
         sessions = self._sessions.by_host.get((run.template.queue, host), ())
@@ -180,11 +181,13 @@ class Hosts(LeaderLoop):
         return run.ready_time_ms  # its workers lack the handler
 
 
-def _overlap_ends(lane: list[Run], queued: list[Run]) -> Iterator[tuple[Run, _End]]:
+def _overlap_ends(state: State, lane: list[Run], queued: list[Run]) -> Iterator[tuple[Run, _End]]:
     newest = queued[-1]
     policy = newest.template.overlap
     active = [run for run in lane if run.state is not RunState.PENDING]
-    if policy is Overlap.SKIP:
+    if policy is Overlap.SKIP and not halts.causes_overlap(
+        state, newest.job, newest.due_time_ms, active
+    ):
         if active or len(queued) > 1:
             yield newest, _SKIPPED
     elif len(queued) > (QUEUE_ALL_MAX if policy in (Overlap.ALLOW, Overlap.QUEUE_ALL) else 1):

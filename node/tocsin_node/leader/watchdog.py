@@ -73,6 +73,8 @@ class Watchdog(LeaderLoop):
                 self._alerted[name] = None
             elif name in self._alerted:
                 del self._alerted[name]
+                if changes.state.moves.halts(name):
+                    continue  # it has moved to another shard, with its alert
                 why = (
                     "a run succeeded or the job was edited"
                     if name in jobs

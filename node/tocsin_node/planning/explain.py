@@ -31,6 +31,7 @@ from tocsin_node.core.model import (
     Term,
     utc_name,
 )
+from tocsin_node.core.rules import halts
 from tocsin_node.core.rules.backfill import REASON
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.core.rules.children import summary
@@ -367,7 +368,10 @@ def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[S
         )
         why = waits_for(run) or run.reason
         yield Step("wait", f"the run {state_words}" + (f": {why}" if why else ""), run.revision)
-    yield from _terms(state, run.create_index, run.end_index if over else state.index)
+    moved_ms = halts.last_end_ms(state, run.job)  # this shard's leaders had no part before that
+    for step in _terms(state, run.create_index, run.end_index if over else state.index):
+        if run.create_time_ms >= moved_ms or (step.time_ms or 0) >= moved_ms:
+            yield step
 
 
 def _result_steps(run_name: str, run: Run | None, result: RunState | None) -> Iterator[Step]:

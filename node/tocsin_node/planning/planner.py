@@ -27,7 +27,7 @@ from tocsin_node.core.model import (
     ScheduleKind,
     WideKind,
 )
-from tocsin_node.core.rules import bulk, zones
+from tocsin_node.core.rules import bulk, halts, zones
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable
 from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor
@@ -202,7 +202,8 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
         return ReplanZones(change.id, *named, schedules, plan)
     until_ms = bulk.settle_until_ms(change, job)
     calendars = state.calendars_of(job.template)
-    decisions, plan, settled = _settle(job, now_ms, calendars, until_ms=until_ms)
+    graced = halts.with_grace(state, job, now_ms)
+    decisions, plan, settled = _settle(graced, now_ms, calendars, until_ms=until_ms)
     spec = replace(job.template, calendars=bulk.calendars_after(state, change, job))
     if settled:
         plan = plan_after(

@@ -7,10 +7,12 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Job, Run, namespace_of
+from tocsin_node.core.movement import Step
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Halt
 
 HALTS_MAX = 16  # per namespace; older ones count as ordinary time again
+_HALTED = (Step.QUIET, Step.SEALED)
 
 
 def excuse(state: State, namespace: str, from_ms: int) -> None:
@@ -26,9 +28,22 @@ def excuse(state: State, namespace: str, from_ms: int) -> None:
         state.transfers.halts[namespace] = tuple(halts[-HALTS_MAX:])
 
 
-def _halts(state: State, name: str) -> tuple[Halt, ...]:
-    halts = state.transfers.halts
-    return halts.get(namespace_of(name), ()) if halts else ()
+def _halts(state: State, name: str, now_ms: int = 0) -> tuple[Halt, ...]:
+    """Those of the namespace of a job or run, including one that has lasted until now."""
+    departure = state.moves.departure
+    if departure is None and not state.transfers.halts:
+        return ()
+    namespace = namespace_of(name)
+    past = state.transfers.halts.get(namespace, ())
+    if departure and departure.step in _HALTED and namespace in departure.namespaces:
+        return (*past, (departure.quiet_time_ms, max(state.time_ms, now_ms)))
+    return past
+
+
+def last_end_ms(state: State, name: str) -> int:
+    """What a job or run did before this time may have happened on another shard."""
+    past = state.transfers.halts.get(namespace_of(name))
+    return past[-1][1] if past else 0
 
 
 def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
@@ -43,7 +58,7 @@ def after(state: State, name: str, from_ms: int, length_ms: int) -> int:
 def with_grace(state: State, job: Job, now_ms: int) -> Job:
     """The job to plan with: its misfire grace is longer by the halts that fall into it."""
     start_ms = plain_ms = now_ms - job.template.misfire_grace_ms
-    for first_ms, last_ms in reversed(_halts(state, job.name)):
+    for first_ms, last_ms in reversed(_halts(state, job.name, now_ms)):
         if last_ms >= start_ms and first_ms < now_ms:
             start_ms -= min(last_ms, now_ms) - first_ms
     if start_ms == plain_ms:

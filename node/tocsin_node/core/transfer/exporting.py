@@ -13,6 +13,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import msgspec
@@ -25,6 +26,7 @@ from tocsin_node.core.model import (
     Job,
     JobSpec,
     Request,
+    Run,
     RunState,
     ScopeKind,
     WideKind,
@@ -188,11 +190,22 @@ class _Reader:
         yield from self._flush(rows, _OF_JOBS + _AFTER_JOBS)
 
     def _flush(self, rows: dict[str, list[Any]], sections: Iterable[str]) -> Iterator[bytes]:
+        yield from _in_slices(rows["runs"], self._note_run)
+        yield from _in_slices(rows.pop("finished", []), self._note_end)
         for name in sections:
             yield from self._section(name, rows.pop(name, ()))
 
+    def _note_run(self, run: Run) -> None:
+        if run.stage.attempts and output_size(run):
+            self._outputs[run.stage.attempts[-1].end_index].append(run.name)
+        if run.stage.state not in FINAL_STATES:
+            self._queues[run.template.queue] = None
+
+    def _note_end(self, run: Run) -> None:
+        self._finished[run.end_index].append(run.name)
+
     def _read_job(self, job: Job, rows: dict[str, list[Any]]) -> None:
-        """Collects all that belongs to a job, without a pause."""
+        """Collects references to all that belongs to a job, without a pause."""
         state, name = self._state, job.name
         rows["jobs"].append(job)
         versions: dict[int, None] = {job.version: None}
@@ -203,14 +216,9 @@ class _Reader:
             for index in filter(None, (own, own.children)):
                 runs = list(map(state.runs.__getitem__, index.runs))
                 rows["runs"] += runs
-                for run in runs:
-                    versions[run.version] = None
-                    if run.stage.attempts and output_size(run):
-                        self._outputs[run.stage.attempts[-1].end_index].append(run.name)
-                    if run.stage.state not in FINAL_STATES:
-                        self._queues[run.template.queue] = None
-                for ended in chain(index.done, index.failed):
-                    self._finished[state.runs[ended].end_index].append(ended)
+                rows["finished"] += map(state.runs.__getitem__, chain(index.done, index.failed))
+                if own.outdated:
+                    versions.update(dict.fromkeys(map(attrgetter("version"), runs)))
         self._queues[job.template.queue] = None
         for version in versions:
             spec = job.template
@@ -317,6 +325,13 @@ class _Reader:
     def _unit(self, name: str, rows: list[Any]) -> bytes:
         self._counts[name] = self._counts.get(name, 0) + len(rows)
         return msgspec.msgpack.encode(list(self._encoder.section(name, rows)))
+
+
+def _in_slices(rows: list[_T], visit: Callable[[_T], None]) -> Iterator[bytes]:
+    for start in range(0, len(rows), SCAN_STEP):
+        for row in rows[start : start + SCAN_STEP]:
+            visit(row)
+        yield _PAUSE
 
 
 def _results(state: State, job: Job) -> Results | None:

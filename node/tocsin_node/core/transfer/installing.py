@@ -145,6 +145,12 @@ def _outputs(state: State, transfer: Transfer, name: str, rows: list[str]) -> No
             shelves[namespace_of(run.name)].append(run.name, end_index)
 
 
+def _evicted(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
+    """A watch that resumes here must learn that the source had evicted runs."""
+    snapshot.load_section(state, name, rows)
+    state.feed.dropped_revision = max(state.feed.dropped_revision, *(row[1] for row in rows))
+
+
 def _fences(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None:
     for fence in rows:
         known = state.fence(fence.resource)
@@ -212,7 +218,8 @@ def _zones(state: State, transfer: Transfer, name: str, rows: list[Any]) -> None
 INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
     **dict.fromkeys(("pauses", "deadlines", "streaks", "dropped_events"), _plain),
-    **dict.fromkeys(("gates", "evicted", "halts"), _plain),
+    **dict.fromkeys(("gates", "halts"), _plain),
+    "evicted": _evicted,
     "failing": _while_subscribed,
     "reported": _while_subscribed,
     "wide": _operations,

@@ -22,7 +22,7 @@ from tocsin_node.core.command import Command, Plan, RequestKey
 from tocsin_node.core.compat import required_schema
 from tocsin_node.core.model import Job, JobSpec, Pause, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import calendars as calendar_rules
-from tocsin_node.core.rules import checks, dependants, ties
+from tocsin_node.core.rules import checks, dependants, halts, ties
 from tocsin_node.core.rules.zones import bare, with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
@@ -269,7 +269,8 @@ class JobWrites(ServiceBase):
             seen = job.uid, job.version, job.mark_time_ms
             if not job.paused:
                 calendars = state.calendars_of(job.spec)
-                settled = planner.settle(job, self._planning_ms(job.spec), calendars)
+                now_ms = self._planning_ms(job.spec)
+                settled = planner.settle(halts.with_grace(state, job, now_ms), now_ms, calendars)
                 return commands.PauseJob(key, name, *seen, note, *settled, request.hold, until_ms)
             pause, kept = state.pauses.get(name) or Pause(name), note or job.pause_note
             adds_hold = request.hold and not pause.hold_index
@@ -364,7 +365,8 @@ class JobWrites(ServiceBase):
         now_ms = self._planning_ms(job.spec, spec)
         _refuse_new_past_times(job.spec, spec, now_ms)
         state = self._replica.state
-        decisions, _ = planner.settle(job, now_ms, state.calendars_of(job.spec))
+        graced = halts.with_grace(state, job, now_ms)
+        decisions, _ = planner.settle(graced, now_ms, state.calendars_of(job.spec))
         planned = self._resolved(spec, job.template)
         plan = planner.plan_after(
             job.name,
