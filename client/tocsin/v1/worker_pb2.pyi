@@ -479,7 +479,7 @@ class Welcome(_message.Message):
     shard: _builtins.int
     """The shard that this node leads. Its terms, tokens and incarnation are its own."""
     relayed: _builtins.bool
-    """The stream passes through another process. Set only if Hello sets `reads_shards`."""
+    """The stream may pass through another process. Set only if Hello sets `reads_shards`."""
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """The longest allowed time between heartbeats."""

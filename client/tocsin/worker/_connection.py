@@ -48,7 +48,8 @@ class Connection:
         self._next_pool: Pool | None = None  # for the next stream
         self._shard = shard
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
-        self._relayed = False  # the latest stream passes through another process
+        self._relayed_to = ""  # the leader, if the latest stream reaches it through another process
+        self._is_pinned = shard != HOME
         pool.tells = False  # leader changes are logged here, after the handshake
         self._clock = clock
         self._retry = Retry()
@@ -73,16 +74,12 @@ class Connection:
         """
         self._next_pool, pool.tells = pool, False
 
-    async def close(self) -> None:
-        await self._pool.close()
-        if self._next_pool is not None:
-            await self._next_pool.close()
-
     async def dial(self, hello: worker_pb2.Hello) -> Handshake | Failure:
         """Sends Hello to the most likely leader and waits for its first frame."""
         self._welcomed = False
         if self._next_pool is not None:
-            self._pool, self._next_pool, self._avoid = self._next_pool, None, None
+            self._pool, self._next_pool = self._next_pool, None
+            self._is_pinned, self._avoid = True, None
         stream = self._pool.session(await self._pool.choose(self._avoid))
         try:
             async with asyncio.timeout(FIRST_FRAME_WITHIN):
@@ -106,10 +103,11 @@ class Connection:
         if first.welcome.shard != self._shard:
             stream.cancel()
             return stream.failure("UNAVAILABLE", f"the node is in shard {first.welcome.shard}")
-        self._welcomed, self._relayed = True, first.welcome.relayed
+        self._welcomed = True
+        self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
         self.frame_time = self._clock()
-        if self._pool.leader is None:
+        if self._pool.leader is None and not (self._is_pinned and self._relayed_to):
             self._pool.learn(first.welcome.node_id, self._pool.nodes[stream.node], stream.node)
         return Handshake(stream, first.welcome, hello_sent)
 
@@ -183,8 +181,15 @@ class Connection:
                 return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
             if reason := stream.unneeded_relay():
                 return reason
-            if self._relayed and self._next_pool is not None:
-                return stream.failure("UNAVAILABLE", "the cluster has shards")
+            if self._relayed_to and self._has_direct_way(stream):
+                return stream.failure("UNAVAILABLE", "trying the shard's own port")
+
+    def _has_direct_way(self, stream: SessionStream) -> bool:
+        """Whether a relayed stream of a sharded cluster may be replaced with a direct one."""
+        if not self._is_pinned:
+            return self._next_pool is not None
+        leader = self._pool.learn(self._relayed_to, informant=stream.node)
+        return leader not in (None, stream.node) and self._pool.reaches_leader()
 
     def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
         """One line for each change of leader, however many nodes were asked meanwhile."""

@@ -192,7 +192,6 @@ class Session:
                 attempt.stop(LeaseLost("the session has ended"))
             for key in list(self._checkpoints.pending):
                 self._checkpoints.finish(key, LeaseLost("the session has ended"))
-            await self._connection.close()
         if self._unacknowledged:
             log.warning(
                 "%d reports were never acknowledged; their runs will be retried",

@@ -27,6 +27,7 @@ from tocsin.worker._sharing import Sharing
 log = logging.getLogger("tocsin.worker")
 
 ASK_AFTER = 1.0  # seconds without a first session, before each request for the list of shards
+LOCATE_WITHIN = 1.0  # seconds to wait for a new shard's addresses, before its stream is relayed
 SESSIONS_MAX = 64  # twice the shards that a cluster can have
 
 
@@ -242,8 +243,26 @@ class ShardSessions:
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the session with shard %d failed", shard, exc_info=error)
 
-        self._tasks[shard] = asyncio.create_task(session.run())
+        self._tasks[shard] = asyncio.create_task(self._serve(shard, session))
         self._tasks[shard].add_done_callback(closed)
+
+    async def _serve(self, shard: int, session: Session) -> None:
+        locating = asyncio.create_task(self._locate(shard))
+        try:
+            await asyncio.wait([locating], timeout=LOCATE_WITHIN)
+            await session.run()
+        finally:
+            locating.cancel()
+            await asyncio.gather(locating, return_exceptions=True)
+            await self._pool.for_shard(shard).close()
+
+    async def _locate(self, shard: int) -> None:
+        """Has the pool learn a shard's own addresses."""
+        while True:
+            with contextlib.suppress(ApiError):
+                if any(each.id == shard for each in (await self._pool.directory()).shards):
+                    return
+            await asyncio.sleep(ASK_AFTER)
 
     async def _ask_for_shards(self) -> None:
         """Lets a worker start while home is down, if it can reach another shard."""

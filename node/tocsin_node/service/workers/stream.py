@@ -408,7 +408,7 @@ class SessionStream:
             reads_groups=True,
             sends_confirmations=hello.reads_confirmations,
             shard=replica.config.shard_id,
-            relayed=hello.reads_shards and self._context.forwarded,
+            relayed=hello.reads_shards and (self._context.forwarded or self._context.relay),
         )
         if hello.reads_shards and replica.state.sharding.is_sharded:
             welcome.shards.CopyFrom(self._shard_list())
