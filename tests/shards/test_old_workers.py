@@ -1,0 +1,125 @@
+"""Workers that do not know shards serve only home, which records their queues."""
+
+import asyncio
+import contextlib
+import os
+import sys
+
+import pytest
+
+from tests.support.api import until
+from tests.support.released import V0_2, released
+from tests.support.shard_machines import new_machine
+from tests.support.shards import sharded
+from tocsin import Job, RunState, Worker
+from tocsin_node.core import command as c
+from tocsin_node.core.model import DAY_MS
+from tocsin_node.core.rules import old_workers
+from tocsin_node.core.rules.old_workers import old_worker_queues, unrecorded
+from tocsin_node.shards import old_workers as loop
+
+__all__ = ["released"]
+
+PROGRAM = """
+import sys
+from tocsin import Worker
+worker = Worker(sys.argv[1:], queues=["mail"], worker_id="old")
+worker.add_handler("work", lambda context: None)
+worker.run()
+"""
+
+
+@pytest.fixture
+def release():
+    return V0_2
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch):
+    monkeypatch.setattr(loop, "GATHER_S", 0.01)
+    monkeypatch.setattr(loop, "CHECK_MS", 50)
+
+
+@contextlib.asynccontextmanager
+async def old_worker(released, address):
+    variables = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")} | released
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", PROGRAM, address, env=variables
+    )
+    try:
+        yield
+    finally:
+        process.kill()
+        await process.wait()
+
+
+def test_a_queue_is_recorded_once_a_day_and_kept_for_30_days_after_it_was_last_served():
+    machine = new_machine()
+    state = machine.state
+    machine.done(c.RecordOldWorkers(("mail",)))
+    assert unrecorded(state, ["mail", "new"], state.time_ms + DAY_MS - 1) == ["new"]
+    assert unrecorded(state, ["mail"], state.time_ms + DAY_MS) == ["mail"]
+    machine.now_ms += 31 * DAY_MS - 1
+    machine.done(c.RecordOldWorkers(("new",)))
+    assert old_worker_queues(state) == {"mail", "new"}
+    machine.now_ms += 1
+    machine.create()
+    assert old_worker_queues(state) == {"new"}
+
+
+def test_the_record_is_bounded_and_asks_for_no_entries_while_it_is_full(monkeypatch):
+    monkeypatch.setattr(old_workers, "QUEUES_MAX", 2)
+    machine = new_machine()
+    machine.done(c.RecordOldWorkers(("a", "b", "c")))
+    assert old_worker_queues(machine.state) == {"a", "b"}
+    assert unrecorded(machine.state, ["c"], machine.now_ms) == []
+    machine.now_ms += 31 * DAY_MS
+    assert unrecorded(machine.state, ["c"], machine.now_ms) == ["c"]
+    machine.done(c.RecordOldWorkers(("c",)))
+    assert list(machine.state.sharding.old_workers) == ["c"]
+
+
+async def test_queues_are_recorded_before_the_first_shard_and_keep_namespaces_at_home(
+    tmp_path, released
+):
+    async with sharded(tmp_path, 1) as cluster, cluster.client() as client:
+        address, home = cluster.stubs().address, await cluster.leader()
+        current = Worker([address], queues=["new"])
+        current.add_handler("work", lambda context: None)
+        serving = asyncio.create_task(current.serve())
+        await until(lambda: len(home.group.dispatcher.sessions))
+        async with old_worker(released, address):
+            await until(lambda: old_worker_queues(home.group.replica.state))
+            current.drain()
+            await serving
+            assert old_worker_queues(home.group.replica.state) == {"mail"}
+            await cluster.add_shard()
+            for namespace in "a", "b", "c":
+                await client.create_job(Job(name=f"{namespace}/job", handler="work", queue="mail"))
+                run = await client.trigger(f"{namespace}/job")
+                assert (await run.wait(20)).state is RunState.SUCCEEDED
+        await home.group.engine.take_snapshot()
+        await cluster.stop_shard(0)
+        await cluster.start_shard(0)
+        assert old_worker_queues(await cluster.state()) == {"mail"}
+
+
+async def test_a_late_one_at_another_shards_port_serves_home_and_raises_an_alarm(
+    tmp_path, released
+):
+    async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
+        for shard in 0, 1:
+            await cluster.place(f"s{shard}", shard)
+            await client.create_job(Job(name=f"s{shard}/job", handler="work", queue="mail"))
+        replica = (await cluster.leader()).group.replica
+
+        def alarms():
+            return replica.alarms.by_kind(leads=True)["old_workers"]
+
+        async with old_worker(released, cluster.stubs(1).address):
+            run = await client.trigger("s0/job")
+            assert (await run.wait(20)).state is RunState.SUCCEEDED
+            assert not len((await cluster.leader(1)).group.dispatcher.sessions)
+            await until(alarms)
+            assert "worker old serves only the home shard, but shard 1 also" in alarms()[0]
+        await until(lambda: not alarms())
