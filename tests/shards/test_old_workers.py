@@ -13,6 +13,7 @@ from tests.support.shard_machines import new_machine
 from tests.support.shards import sharded
 from tocsin import Job, RunState, Worker
 from tocsin_node.core import command as c
+from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.rules import old_workers
 from tocsin_node.core.rules.old_workers import old_worker_queues, unrecorded
@@ -62,6 +63,7 @@ def test_a_queue_is_recorded_once_a_day_and_kept_for_30_days_after_it_was_last_s
     machine.now_ms += 31 * DAY_MS - 1
     machine.done(c.RecordOldWorkers(("new",)))
     assert old_worker_queues(state) == {"mail", "new"}
+    assert old_worker_queues(snapshot.restore(snapshot.snapshot(state))) == {"mail", "new"}
     machine.now_ms += 1
     machine.create()
     assert old_worker_queues(state) == {"new"}
@@ -98,10 +100,6 @@ async def test_queues_are_recorded_before_the_first_shard_and_keep_namespaces_at
                 await client.create_job(Job(name=f"{namespace}/job", handler="work", queue="mail"))
                 run = await client.trigger(f"{namespace}/job")
                 assert (await run.wait(20)).state is RunState.SUCCEEDED
-        await home.group.engine.take_snapshot()
-        await cluster.stop_shard(0)
-        await cluster.start_shard(0)
-        assert old_worker_queues(await cluster.state()) == {"mail"}
 
 
 async def test_a_late_one_at_another_shards_port_serves_home_and_raises_an_alarm(

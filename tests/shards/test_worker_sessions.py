@@ -162,12 +162,14 @@ async def test_a_lost_session_affects_only_its_own_leases(shards):
     await shards.welcome(1, other)
     await shards.kit.until(lambda: shards.stopped)
     home.end()
-    hello = await (await shards.accept(0)).frame("hello")
+    home = await shards.accept(0)
+    hello = await home.frame("hello")
     assert ([lease.run for lease in hello.held], hello.incarnation) == (["a/job/1"], "of-0")
     assert hello.forgotten_token == 0
     other.end()
     assert (await (await shards.accept(1)).frame("hello")).forgotten_token == 900
     assert shards.stopped == [("b/job/1", 900)]
+    await shards.welcome(0, home)
 
 
 async def test_a_run_that_another_shard_grants_after_a_move_stops_the_older_attempt(shards):
@@ -183,7 +185,7 @@ async def test_a_run_that_another_shard_grants_after_a_move_stops_the_older_atte
 async def test_any_session_announces_added_and_removed_shards(shards):
     home, first = await shards.start(slots=3)
     home.end()
-    await shards.accept(0)  # which does not answer
+    home = await shards.accept(0)  # which does not answer
     shards.active = [0, 1, 2]
     first.send(shards=worker_pb2.Shards(active=shards.active))
     second = await shards.welcome(2)
@@ -193,6 +195,7 @@ async def test_any_session_announces_added_and_removed_shards(shards):
     await second.credit(3, 0)
     assert shards.stopped == [("b/job/1", 5)]
     assert shards.streams[1].empty()
+    home.end()
 
 
 async def test_a_shard_that_a_restored_home_does_not_know_is_given_up(shards):

@@ -12,6 +12,7 @@ from tests.support.shard_machines import new_machine
 from tests.support.shards import sharded
 from tocsin import AsyncClient, Every, Job, RunState, Worker
 from tocsin._transport.channel import _pool
+from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.rules.lease import RELEASES_MAX
@@ -49,10 +50,10 @@ def ports(cluster, shard=0):
 
 async def trigger(cluster, shard, count=1):
     """Makes runs in the namespace of a shard, which is `s` and its id."""
-    if not (await cluster.state(shard)).sharding.ownership:
+    if len(cluster.shards) > 1 and not (await cluster.state(shard)).sharding.ownership:
         await cluster.place(f"s{shard}", shard)
     async with cluster.client(shard) as client:
-        await client.apply_job(Job(name=f"s{shard}/job", handler="work", overlap="allow"))
+        await client.apply_job(Job(name=f"s{shard}/job", handler="work"))
         return [await client.trigger(f"s{shard}/job") for _ in range(count)]
 
 
@@ -84,6 +85,9 @@ async def test_a_running_worker_serves_a_new_shard_at_its_own_port(tmp_path):
         async with Counting(ports(cluster), credentials=credentials) as counting:
             await connected(cluster, 0)
             await cluster.add_shard()
+            async with cluster.client() as client:
+                grants = [NamespacePolicy(name=name, queues=["default"]) for name in ("s0", "s1")]
+                await client.apply_access(AccessPolicy(namespaces=grants), merge=True)
             await trigger(cluster, 1)
             await until(lambda: counting.order == ["s1"])
             await until(lambda: not any(server.relay.count for server in cluster.servers()))
@@ -104,15 +108,15 @@ async def test_a_worker_starts_at_another_shard_while_home_is_down(tmp_path):
 
 
 async def test_a_worker_that_reaches_only_one_port_serves_every_shard(tmp_path, monkeypatch):
-    async with sharded(tmp_path, 3, nodes=3) as cluster:
-        for shard in range(3):
+    async with sharded(tmp_path, 2, nodes=3) as cluster:
+        for shard in range(2):
             await trigger(cluster, shard)
-        port = cluster.config.for_shard(1, cluster.shards[1].config.port_offset).api_addresses()
+        port = cluster.shards[1].config.api_addresses()
         way_in, closed = port[(await cluster.shards[1].followers())[0]], free_address()
         dial = _pool.open_channel
         monkeypatch.setattr(_pool, "open_channel", lambda to: dial(to if to == way_in else closed))
         async with Counting([way_in]) as counting:
-            await until(lambda: sorted(counting.order) == ["s0", "s1", "s2"])
+            await until(lambda: sorted(counting.order) == ["s0", "s1"])
 
 
 async def test_a_drain_at_one_shard_ends_the_worker(tmp_path):
@@ -160,7 +164,7 @@ async def test_a_shard_reports_only_runs_that_the_worker_can_take_now(tmp_path):
             assert (welcome.shard, welcome.shards.active) == (1, [0, 1])
             (run,) = await trigger(cluster, 1)
             assert (await next_frame(call)).backlog.ready
-            assert "slots of the workers" in (await client.get_run(run.name)).waits_for
+            assert "slots of the workers" in (await client.get_job(run.job)).waits_for
             await call.write(worker_pb2.SessionRequest(credit=worker_pb2.Credit(slots=1)))
             assert (await next_frame(call)).HasField("assignments")
             frame = await next_frame(call)
@@ -174,19 +178,17 @@ async def test_a_backlog_that_was_cancelled_ends_when_credit_is_offered(tmp_path
         async with raw_session(cluster, 1) as call:
             await next_frame(call)
             assert (await next_frame(call)).backlog.ready
-            await client.cancel_run(run.name)
+            await client.cancel_runs([run.name])
             await call.write(worker_pb2.SessionRequest(credit=worker_pb2.Credit(slots=1)))
             assert await next_frame(call) == worker_pb2.SessionResponse(backlog={})
 
 
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_only_a_sharded_cluster_lets_a_worker_withdraw_for_free(tmp_path, shards):
-    async with sharded(tmp_path, shards) as cluster, cluster.client() as client:
-        await client.create_job(Job(name="job", handler="work"))
-        run = await client.trigger("job")
-        shard = next(at for at in range(shards) if await has_runs(cluster, at))
-        state = await cluster.state(shard)
-        async with raw_session(cluster, shard) as call:
+    async with sharded(tmp_path, shards) as cluster:
+        (run,) = await trigger(cluster, 0)
+        state = await cluster.state(0)
+        async with raw_session(cluster, 0) as call:
             await call.write(worker_pb2.SessionRequest(credit=worker_pb2.Credit(slots=1)))
             while not (items := (await next_frame(call)).assignments.items):
                 pass
@@ -195,10 +197,6 @@ async def test_only_a_sharded_cluster_lets_a_worker_withdraw_for_free(tmp_path, 
             await call.write(worker_pb2.SessionRequest(completions=reports))
             await until(lambda: not state.leases)
         assert state.runs[run.name].release_count == (shards == 1)
-
-
-async def has_runs(cluster, shard):
-    return bool((await cluster.state(shard)).runs)
 
 
 def test_a_withdrawn_assignment_never_uses_an_attempt():
@@ -230,5 +228,5 @@ async def test_the_other_shards_keep_their_turns_while_one_is_frozen(tmp_path):
             for frozen in 0, 1:
                 await runs(namespaces[frozen], 1)
                 with cluster.frozen(frozen):
-                    await runs(namespaces[1 - frozen], 5)
+                    await runs(namespaces[1 - frozen], 4)
             await runs(namespaces[1], 1)

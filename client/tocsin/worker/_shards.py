@@ -247,21 +247,24 @@ class ShardSessions:
         self._tasks[shard].add_done_callback(closed)
 
     async def _serve(self, shard: int, session: Session) -> None:
-        locating = asyncio.create_task(self._locate(shard))
+        asked = asyncio.get_running_loop().create_future()
+        locating = asyncio.create_task(self._locate(shard, asked))
         try:
-            await asyncio.wait([locating], timeout=LOCATE_WITHIN)
+            await asyncio.wait([asked], timeout=LOCATE_WITHIN)
             await session.run()
         finally:
             locating.cancel()
             await asyncio.gather(locating, return_exceptions=True)
             await self._pool.for_shard(shard).close()
 
-    async def _locate(self, shard: int) -> None:
-        """Has the pool learn a shard's own addresses."""
+    async def _locate(self, shard: int, asked: asyncio.Future[None]) -> None:
+        """Has the pool learn a shard's own addresses. `asked` is done after the first try."""
         while True:
-            with contextlib.suppress(ApiError):
-                if any(each.id == shard for each in (await self._pool.directory()).shards):
-                    return
+            found = await self._directory()
+            if not asked.done():
+                asked.set_result(None)
+            if shard in found:
+                return
             await asyncio.sleep(ASK_AFTER)
 
     async def _ask_for_shards(self) -> None:
@@ -270,7 +273,13 @@ class ShardSessions:
             await asyncio.sleep(ASK_AFTER)
             if self.welcomes:
                 return
-            with contextlib.suppress(ApiError):
-                shards = (await self._pool.directory()).shards
-                if not self.welcomes:
-                    self._learn(shard.id for shard in shards)
+            shards = await self._directory()
+            if not self.welcomes:
+                self._learn(shards)
+
+    async def _directory(self) -> list[int]:
+        """The active shards; none if no node answers."""
+        try:
+            return [shard.id for shard in (await self._pool.directory()).shards]
+        except ApiError:
+            return []
