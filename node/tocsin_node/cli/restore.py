@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,9 @@ from tocsin_node.config import Config
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.raft.storage.backup import starts_paused
 from tocsin_node.recovery import restore as restoring
+from tocsin_node.shards import folders
+from tocsin_node.shards.backup import bundle
+from tocsin_node.shards.backup import restore as sharded
 
 ALL = "all"
 SHOWN = 20  # runs that are listed for people
@@ -55,6 +60,14 @@ SHOWN = 20  # runs that are listed for people
     metavar="ID",
     help="Value printed by the restore on the first machine.",
 )
+@click.option(
+    "--without-shard",
+    "without",
+    type=Whole(1),
+    multiple=True,
+    metavar="SHARD",
+    help="Give up a shard that BACKUP lacks, and its namespaces. Repeatable.",
+)
 @click.option("--data-dir", metavar="DIR", help="Override data_dir from the cluster file.")
 @config_option
 @output_option
@@ -69,6 +82,7 @@ def restore(
     floor: int,
     at: int | None,
     incarnation: str,
+    without: tuple[int, ...],
     data_dir: str | None,
 ) -> None:
     """Restore a cluster's data directories from BACKUP. Stop all nodes first.
@@ -76,7 +90,7 @@ def restore(
     The directories must be empty: move the old ones aside and keep them. The restored log starts
     far above every fencing token issued so far, and its first entry ends all leases. Nodes and
     workers from before the restore are rejected. Changes made after the backup are lost;
-    occurrences due since then run late.
+    occurrences due since then run late. A node's shards are restored together.
 
     All nodes must start from identical data. On several machines, restore one node first, then copy
     the same file to each other machine and pass the --at and --incarnation values that it printed.
@@ -95,9 +109,11 @@ def restore(
     if node not in (ALL, *config.node_ids):
         known = ", ".join(config.node_ids)
         raise click.UsageError(f"{settings.cluster_file} has no node {node!r}; it lists {known}")
-    made, plan = _make(
-        config, node, backup, floor=floor, at=at, incarnation=incarnation, paused=paused
+    wanted = config.node_ids if node == ALL else [node]
+    plan, shards = _make(
+        config, wanted, backup, without, floor=floor, at=at, incarnation=incarnation, paused=paused
     )
+    made = {node_id: config.node_data_dir(node_id) for node_id in wanted}
     hosts = {
         split_address(each.raft_address)[0]
         for each in config.nodes
@@ -115,6 +131,7 @@ def restore(
         )
     again = ["tocsin", "restore", str(backup), "-c", str(settings.cluster_file)]
     again += ["--data-dir", data_dir] if data_dir else []
+    again += [word for shard in without for word in ("--without-shard", str(shard))]
     again += ["--at", str(plan.at), "--incarnation", plan.incarnation, "--node"]
     # With --at, this is a later host, and the first one has printed the commands for all.
     missing = [id_ for id_ in config.node_ids if id_ not in made] if at is None else []
@@ -128,43 +145,94 @@ def restore(
             "folders": {node_id: str(folder) for node_id, folder in made.items()},
             "paused": starts_paused(plan.incarnation),
             "inFlightRuns": list(plan.in_flight),
+            **(_shards_json(shards) if shards else {}),
         },
         name=plan.incarnation,
-        text=lambda: _tell(plan, made, missing, again),
+        text=lambda: _tell(plan, _folders(config, wanted, shards), missing, again),
     )
+    if shards is not None:
+        _warn(shards)
 
 
 def _make(
-    config: Config, node: str, backup: Path, **decided: Any
-) -> tuple[dict[str, Path], restoring.Plan]:
-    """The folders, by node id, and what was decided for them."""
+    config: Config, wanted: Sequence[str], backup: Path, without: Sequence[int], **decided: Any
+) -> tuple[restoring.Plan, sharded.ShardedPlan | None]:
+    """Makes the nodes' folders, and returns what was decided for them."""
     try:
-        wanted = config.node_ids if node == ALL else [node]
-        plan = restoring.plan(config, backup, node_ids=wanted, **decided)
-        for node_id in wanted:
-            folder = config.node_data_dir(node_id)
-            if node_id in plan.existing:
-                continue
-            if node_id in plan.unstarted:
-                raise click.ClickException(
-                    f"{folder} is not empty: it holds another restore of this backup, which never"
-                    " started; to start again, delete that restore's folder on every host"
-                )
-            if folder.exists() and any(folder.iterdir()):
-                # Before the first is made: folders of two restores would not work together.
-                raise click.ClickException(
-                    f"{folder} is not empty: stop the node, move its folder away and keep it"
-                )
-        return {node_id: restoring.make(config, node_id, plan) for node_id in wanted}, plan
+        if not bundle.is_bundle(backup):
+            with contextlib.suppress(restoring.HasShards):
+                plan = restoring.plan(config, backup, node_ids=wanted, **decided)
+                if without:
+                    raise click.UsageError(f"--without-shard: {backup} has no shards")
+                _require_empty(config, wanted, plan, None)
+                for node_id in wanted:
+                    restoring.make(config, node_id, plan)
+                return plan, None
+        shards = sharded.plan(config, backup, node_ids=wanted, without=without, **decided)
+        _require_empty(config, wanted, shards.start, shards)
+        sharded.make(config, wanted, shards)
+        return shards.start, shards
     except (RaftError, ValueError) as error:
         raise click.ClickException(str(error)) from error
 
 
-def _tell(
-    plan: restoring.Plan, made: dict[str, Path], missing: list[str], again: list[str]
+def _folders(
+    config: Config, wanted: Sequence[str], shards: sharded.ShardedPlan | None
+) -> dict[Path, str]:
+    """The folders to make, and the node of each."""
+    return {
+        folders.shard_folder(config.data_dir, node_id, shard): node_id
+        for node_id in wanted
+        for shard in (shards.shards if shards else [0])
+    }
+
+
+def _require_empty(
+    config: Config, wanted: Sequence[str], plan: restoring.Plan, shards: sharded.ShardedPlan | None
 ) -> None:
-    for node_id, folder in made.items():
-        repeated = "  (already restored)" if node_id in plan.existing else ""
+    """Runs before the first folder is made: folders of two restores would not work together."""
+    # A node starts every shard whose folder it finds, also one that the backup does not have.
+    found = [
+        folder
+        for node_id in wanted
+        for folder in folders.shard_folders(config.data_dir, node_id).values()
+    ]
+    for folder in (*_folders(config, wanted, shards), *found):
+        if folder.name in plan.existing:
+            continue
+        if folder.name in plan.unstarted:
+            raise click.ClickException(
+                f"{folder} is not empty: it holds another restore of this backup, which never"
+                " started; to start again, delete that restore's folder on every host"
+            )
+        if folder.exists() and any(folder.iterdir()):
+            raise click.ClickException(
+                f"{folder} is not empty: stop the node, move its folder away and keep it"
+            )
+
+
+def _shards_json(shards: sharded.ShardedPlan) -> dict[str, Any]:
+    return {
+        "shards": list(shards.shards),
+        "lostNamespaces": list(shards.settlement.lost),
+        "movedBackNamespaces": list(shards.settlement.moved_back),
+    }
+
+
+def _warn(shards: sharded.ShardedPlan) -> None:
+    settlement = shards.settlement
+    for name in settlement.moved_back:
+        shard = settlement.directory[name].shard
+        _output.note(f"namespace {name} is restored to shard {shard}, as it was before a move")
+    for name in settlement.lost:
+        _output.note(f"warning: namespace {name} has no complete copy, and is restored empty")
+
+
+def _tell(
+    plan: restoring.Plan, made: dict[Path, str], missing: list[str], again: list[str]
+) -> None:
+    for folder, node_id in made.items():
+        repeated = "  (already restored)" if folder.name in plan.existing else ""
         click.echo(f"{node_id}  {_output.safe(str(folder))}{repeated}")
     click.echo(f"restored entry {plan.backup_index} of the backup; the log continues at {plan.at}")
     click.echo(f"incarnation {plan.incarnation}")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin_node.core.command import PauseGate, RequestKey
 from tocsin_node.core.model import ScopeKind, ScopeLimits, utc_text
+from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
 
 # `tocsin cluster resume` recognizes these queues by how their note begins, and leaves others alone.
@@ -25,13 +27,15 @@ async def pause_queues(replica: Replica) -> None:
     while part := list(islice(queues, SCANNED_AT_ONCE)):
         used.update(part)
         await asyncio.sleep(0)
-    commands = (
-        PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, note)
-        for name in sorted(used)
-        if (note := _note(state.gates.get((ScopeKind.QUEUE, name))))
-    )
+    commands = pause_commands(state, used)
     while batch := list(islice(commands, PAUSED_AT_ONCE)):
         await replica.execute_many(batch, reserved=True)
+
+
+def pause_commands(state: State, queues: Iterable[str]) -> Iterator[PauseGate]:
+    for name in sorted(queues):
+        if note := _note(state.gates.get((ScopeKind.QUEUE, name))):
+            yield PauseGate(RequestKey("", b""), ScopeKind.QUEUE, name, True, note)
 
 
 def _note(gate: ScopeLimits | None) -> str:

@@ -44,6 +44,7 @@ class Contents:
     run_count: int
     size_bytes: int
     sha256: str
+    is_sharded: bool = False
 
 
 def check(file: Path) -> Contents:
@@ -65,6 +66,7 @@ def check(file: Path) -> Contents:
         run_count=len(state.runs),
         size_bytes=found.size_bytes,
         sha256=sha256,
+        is_sharded=state.sharding.is_sharded,
     )
 
 
@@ -80,10 +82,7 @@ def extract(folder: Path, file: Path) -> list[str]:
     Raises:
         One of ERRORS.
     """
-    if file.parent.resolve().is_relative_to(folder.resolve()):
-        raise BackupError(f"write the backup outside {folder}")
-    if not file.parent.is_dir():
-        raise BackupError(f"there is no directory {file.parent}")
+    check_target(folder, file)
     with (
         datadir.reading(folder) as identity,
         tempfile.TemporaryDirectory(dir=file.parent, prefix=".extract-") as temporary,
@@ -107,6 +106,13 @@ def extract(folder: Path, file: Path) -> list[str]:
         store.write(last, capture(state).chunks()).path.replace(file)
         sync_folder(file.parent)
     return warnings
+
+
+def check_target(folder: Path, file: Path) -> None:
+    if file.parent.resolve().is_relative_to(folder.resolve()):
+        raise BackupError(f"write the backup outside {folder}")
+    if not file.parent.is_dir():
+        raise BackupError(f"there is no directory {file.parent}")
 
 
 def load_state(store: SnapshotStore, snapshot: Snapshot) -> State:

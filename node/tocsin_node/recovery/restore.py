@@ -7,25 +7,28 @@ and asks no cluster; raft/storage/backup.py does the work on each folder.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
-from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.model import Scope, ScopeKind
 from tocsin_node.core.rules.limits import GATES_MAX
 from tocsin_node.core.snapshot import held_runs
-from tocsin_node.core.store.state import State
 from tocsin_node.raft.storage import backup
-from tocsin_node.raft.storage.snapshot import SnapshotStore
+from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 from tocsin_node.recovery import backups
 
 IN_FLIGHT_SHOWN = 1_000
 # A repeated restore keeps folders this old. Older ones may start below tokens issued since.
 REPEAT_WITHIN_S = 3_600
+
+
+class HasShards(ValueError):
+    """The backup must be restored by `shards/backup/restore.py`."""
 
 
 @dataclass(frozen=True)
@@ -38,18 +41,18 @@ class Plan:
         incarnation: what the cluster is from then on.
         in_flight: runs that were held by a worker in the backup, at most `IN_FLIGHT_SHOWN`; they
             may have gone on since, or be done.
-        existing: nodes whose folders an earlier run of this restore has made.
-        unstarted: nodes whose folders any restore of this backup has made, and that never started.
+        existing: names of the folders that an earlier run of this restore has made.
+        unstarted: names of those that any restore of this backup has made, and that never started.
     """
 
     backup: Path
     backup_index: int
     at: int
     incarnation: str
-    in_flight: Sequence[str]
-    schema: int
     existing: Collection[str]
     unstarted: Collection[str]
+    in_flight: Sequence[str] = ()
+    schema: int = 0
 
 
 def plan(
@@ -76,18 +79,43 @@ def plan(
         RaftError: the backup is damaged, or of another cluster.
         OSError: it cannot be read.
     """
+    check_founders(config)
+    store = SnapshotStore.of_file(file)
+    found = backup.inspect(file, cluster_id=config.cluster_id)
+    state = backups.load_state(store, found)
+    if state.sharding.is_sharded:
+        raise HasShards(f"{file} is one shard of a cluster")
+    folders = {config.node_data_dir(node_id): node_id for node_id in node_ids}
+    start = plan_start(found, folders, floor=floor, at=at, incarnation=incarnation, paused=paused)
+    if paused:
+        check_pausable(state.gates, state.used_queues())
+    held = (run.name for run in held_runs(store.read(found)))
+    return replace(start, in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)), schema=state.schema)
+
+
+def check_founders(config: Config) -> None:
     if config.founder_ids != config.node_ids:
         raise ValueError(
             f"a restore founds the cluster again: in {config.path}, list exactly the nodes that it"
             " should have, without `added`"
         )
-    store = SnapshotStore.of_file(file)
-    found = backup.inspect(file, cluster_id=config.cluster_id)
+
+
+def plan_start(
+    found: Snapshot,
+    folders: Mapping[Path, str],
+    *,
+    floor: int,
+    at: int | None,
+    incarnation: str,
+    paused: bool,
+) -> Plan:
+    """The part of `plan` that needs no state. `folders` maps each folder to its node."""
     backup.check_incarnation(found, incarnation)
     earlier = {
-        node_id: made
-        for node_id in node_ids
-        if (made := backup.unstarted_restore(found, config.node_data_dir(node_id), node_id))
+        folder.name: made
+        for folder, node_id in folders.items()
+        if (made := backup.unstarted_restore(found, folder, node_id))
     }
     if at is None:
         now_s = HostClock().wall_ms() // 1_000
@@ -106,29 +134,16 @@ def plan(
     incarnation = incarnation or backup.new_incarnation(found)
     if paused and not backup.starts_paused(incarnation):
         incarnation += backup.PAUSED_SUFFIX
-    schema = _check_state(backups.load_state(store, found), paused=paused)
-    held = (run.name for run in held_runs(store.read(found)))
-    return Plan(
-        backup=file,
-        backup_index=found.at,
-        at=at,
-        incarnation=incarnation,
-        in_flight=tuple(islice(held, IN_FLIGHT_SHOWN)),
-        schema=schema,
-        existing={node_id for node_id, made in earlier.items() if made == (at, incarnation)},
-        unstarted=set(earlier),
-    )
+    existing = {name for name, made in earlier.items() if made == (at, incarnation)}
+    return Plan(found.path, found.at, at, incarnation, existing, set(earlier))
 
 
-def _check_state(state: State, *, paused: bool) -> int:
-    """Returns the state's schema. Raises ValueError if its queues cannot all be paused."""
-    if paused:
-        gates = {*state.gates, *((ScopeKind.QUEUE, name) for name in state.used_queues())}
-        if len(gates) > GATES_MAX:
-            raise ValueError(
-                f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"
-            )
-    return state.schema
+def check_pausable(gates: Iterable[Scope], queues: Iterable[str]) -> None:
+    """Raises ValueError if the queues cannot all be paused."""
+    if len({*gates, *((ScopeKind.QUEUE, name) for name in queues)}) > GATES_MAX:
+        raise ValueError(
+            f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"
+        )
 
 
 def make(config: Config, node_id: str, decided: Plan) -> Path:

@@ -6,6 +6,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
+from tocsin_node.shards.backup.online import OnlineBackup
 from tocsin_node.shards.clocks import Clocks
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.host_status import HostStatus
@@ -34,6 +35,8 @@ class ShardNode:
         procedures.add(EXECUTE, self._execute)
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)
+        backup = OnlineBackup(self.replica, peers, procedures, self.routing.ask_stream)
+        self.routing.spanning["ClusterService/StreamSnapshot"] = backup.stream
         self.queues = SharedQueues(group, peers, procedures, self.copies)
         self.lifecycle = Lifecycle(self)
 

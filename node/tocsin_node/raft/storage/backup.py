@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 import shutil
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -128,6 +129,40 @@ def restore(
     found = inspect(backup, cluster_id=cluster_id)
     if at < found.at:
         raise ValueError(f"the log cannot start at {at}: the backup ends at entry {found.at}")
+    source = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
+    return make_folder(
+        data_dir,
+        Base(at, found.term),
+        source.read(found),
+        cluster_id=cluster_id,
+        node_id=node_id,
+        incarnation=incarnation,
+        backup=fingerprint(found),
+        forbid_downgrade=forbid_downgrade,
+        disk=disk,
+    )
+
+
+def make_folder(
+    data_dir: Path,
+    base: Base,
+    chunks: Iterable[bytes],
+    *,
+    cluster_id: str,
+    node_id: str,
+    incarnation: str,
+    backup: str,
+    forbid_downgrade: bool,
+    shard_id: int = 0,
+    complete: Callable[[Path], None] = lambda folder: None,
+    disk: Disk = DISK,
+) -> Snapshot:
+    """As `restore`, from the chunks of a state.
+
+    Args:
+        backup: the fingerprint of their source.
+        complete: adds files to the folder before it gets its name.
+    """
     if data_dir.exists() and any(data_dir.iterdir()):
         raise WrongDataDir(f"data folder {data_dir} is not empty; restore into an empty one")
     making = data_dir.with_name(data_dir.name + ".restoring")
@@ -138,19 +173,20 @@ def restore(
         cluster_id=cluster_id,
         node_id=node_id,
         cluster_incarnation=incarnation,
-        backup=fingerprint(found),
-        first_index=at,
+        backup=backup,
+        first_index=base.at,
+        shard_id=shard_id,
     )
     try:
-        source = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
         target = SnapshotStore(folder.snapshots_path, cluster_id=cluster_id, disk=disk)
         target.load()
-        made = target.write(Base(at, found.term), source.read(found))
+        made = target.write(base, chunks)
         # With a journal that starts at the snapshot, losing the snapshot does not go unnoticed.
         # The node extends the segment to its configured size.
         Journal.open(folder.journal_path, segment_bytes=4096, disk=disk, snapshot=made.base).close()
         if forbid_downgrade:
             folder.forbid_downgrade()
+        complete(making)
         making.rename(data_dir)
         sync_folder(data_dir.parent)
         return replace(made, path=data_dir / made.path.relative_to(making))

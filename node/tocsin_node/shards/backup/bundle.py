@@ -74,16 +74,26 @@ def header(cluster_id: str, sizes: Sequence[tuple[int, int]]) -> bytes:
     return MAGIC + _FRAME.pack(len(table), zlib.crc32(table)) + table
 
 
+def is_bundle(file: Path) -> bool:
+    if not file.is_file():
+        return False
+    with file.open("rb") as source:
+        return source.read(len(MAGIC)) == MAGIC
+
+
 def parts(file: Path) -> list[Part]:
     """The snapshots in a backup of either format. Only headers and footers are checked.
 
     Raises:
         RaftError, OSError.
     """
+    if file.exists() and not file.is_file():
+        raise RaftError(f"{file} is not a regular file")
+    if not is_bundle(file):
+        store = SnapshotStore.of_file(file)
+        return [Part(None, store, store.inspect(file))]
     with file.open("rb") as source:
-        if source.read(len(MAGIC)) != MAGIC:
-            store = SnapshotStore.of_file(file)
-            return [Part(None, store, store.inspect(file))]
+        source.seek(len(MAGIC))
         length, crc = _FRAME.unpack(source.read(_FRAME.size).ljust(_FRAME.size, b"\xff"))
         data = source.read(min(length, TABLE_BYTES_MAX))
         offset = source.tell()

@@ -1,0 +1,1 @@
+"""Backs up and restores all shards of a cluster together."""
