@@ -23,6 +23,7 @@ from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
+from tocsin_node.leader.resumer import Resumer
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.leader.timers import TimerLoop
@@ -84,24 +85,28 @@ class RaftGroup:
         )
         self.dispatcher.upcoming = ticker.backlog
         self.hosts = Hosts(self.replica, self.dispatcher.sessions)
+        job_loops = (
+            self.dispatcher,
+            Deadlines(self.replica),
+            Parents(self.replica),
+            self.hosts,
+            ticker,
+            Watchdog(self.replica),
+            TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+            JobCleaner(self.replica),
+            Needs(self.replica),
+        )
         self.leadership = Leadership(
             self.replica,
             fitness=self.fitness,
             loops=(
                 ClockKeeper(self.replica, self.fitness),
                 self.leases,
-                self.dispatcher,
-                Deadlines(self.replica),
-                Parents(self.replica),
-                self.hosts,
-                ticker,
-                Watchdog(self.replica),
-                TimerLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
+                *job_loops,
+                Resumer(self.replica, job_loops),
                 AlarmEvents(self.replica),
                 Wide(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
-                JobCleaner(self.replica),
                 Backfills(self.replica),
-                Needs(self.replica),
                 Upgrade(self.replica),
                 ByteLimitKeeper(self.replica),
                 self.zones,

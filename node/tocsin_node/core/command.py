@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
     ScopeKind,
     ZoneRules,
 )
-from tocsin_node.core.movement import ExclusiveKind, MoveState
+from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.sharding import Shard, ShardState
 
@@ -870,6 +870,67 @@ class ReportMove(ShardCommand, frozen=True, tag=158):
     ended: bool
 
 
+class BeginDeparture(ShardCommand, frozen=True, tag=159):
+    """Hands a move to its source, whose leader drives it from then on."""
+
+    epoch: int
+    namespaces: tuple[str, ...]
+    target: int
+    force: bool = False
+
+
+class AdvanceDeparture(ShardCommand, frozen=True, tag=160):
+    """Takes the next step on the source. `tries` is the count that the driver saw."""
+
+    epoch: int
+    step: Step
+    tries: int
+
+
+class AbortDeparture(ShardCommand, frozen=True, tag=161):
+    epoch: int
+    message: str
+    by_request: bool = False
+
+
+class BeginArrival(ShardCommand, frozen=True, tag=162):
+    """Announces a move to its target."""
+
+    epoch: int
+    namespaces: tuple[str, ...]
+    source: int
+
+
+class StagePiece(ShardCommand, frozen=True, tag=163):
+    """Stores the next piece of the copy on the target. Piece 0 starts it again."""
+
+    epoch: int
+    number: int
+    piece: bytes
+
+
+class VerifyArrival(ShardCommand, frozen=True, tag=164):
+    """Checks the complete copy and reserves room for it."""
+
+    epoch: int
+    digest: bytes
+
+
+class ActivateArrival(ShardCommand, frozen=True, tag=165):
+    """Installs the next part of the copy. It is sent only after the source has released."""
+
+    epoch: int
+    seal_time_ms: int
+    quiet_time_ms: int
+
+
+class DiscardArrival(ShardCommand, frozen=True, tag=166):
+    """Deletes the copy. It is sent only after the source has aborted."""
+
+    epoch: int
+    source: int
+
+
 AnyCommand = (
     BeginTerm
     | CreateJob
@@ -944,6 +1005,14 @@ AnyCommand = (
     | EndExclusive
     | BeginMove
     | ReportMove
+    | BeginDeparture
+    | AdvanceDeparture
+    | AbortDeparture
+    | BeginArrival
+    | StagePiece
+    | VerifyArrival
+    | ActivateArrival
+    | DiscardArrival
     | RecordOldWorkers
     | CopyRows
     | CopyChecked

@@ -22,15 +22,20 @@ from typing import Any
 
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes
 from tocsin_node.core.command import (
+    AbortDeparture,
+    ActivateArrival,
     AddShard,
     AdoptNamespace,
+    AdvanceDeparture,
     AdvanceFence,
     AdvanceParent,
     AdvanceWide,
     ApplyAccess,
     ApplyJobs,
     BackfillRuns,
+    BeginArrival,
     BeginBackfill,
+    BeginDeparture,
     BeginExclusive,
     BeginIncarnation,
     BeginMove,
@@ -50,6 +55,7 @@ from tocsin_node.core.command import (
     DeleteCalendar,
     DeleteGate,
     DeleteJob,
+    DiscardArrival,
     EnableAuth,
     EndBackfill,
     EndChildren,
@@ -95,13 +101,16 @@ from tocsin_node.core.command import (
     SettleJob,
     SetZones,
     SignIn,
+    StagePiece,
     SweepRuns,
     TriggerJob,
     UpdateJob,
     UseSchema,
+    VerifyArrival,
 )
 from tocsin_node.core.fastpath.jobs import create_jobs
 from tocsin_node.core.model import Restored, Term, TimeBase, release_order
+from tocsin_node.core.moving import arrivals, departures
 from tocsin_node.core.moving import home as move_records
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import (
@@ -330,6 +339,14 @@ _HANDLERS: dict[type[Command], Callable[[State, Any], Result]] = {
     EndExclusive: exclusive.end,
     BeginMove: move_records.begin,
     ReportMove: move_records.report,
+    BeginDeparture: departures.begin,
+    AdvanceDeparture: departures.advance,
+    AbortDeparture: departures.abort,
+    BeginArrival: arrivals.begin,
+    StagePiece: arrivals.stage,
+    VerifyArrival: arrivals.verify,
+    ActivateArrival: arrivals.activate,
+    DiscardArrival: arrivals.discard,
     RecordOldWorkers: old_workers.record_old_workers,
     CopyRows: copies.copy_rows,
     CopyChecked: copies.copy_checked,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import BeginMove, ReportMove
 from tocsin_node.core.movement import NAMESPACES_MAX, Move, MoveState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import exclusive
+from tocsin_node.core.rules import exclusive, fence_ties
 from tocsin_node.core.sharding import HOME, Placement, ShardState
 from tocsin_node.core.store.state import State
 
@@ -69,6 +69,18 @@ def cannot_begin(state: State, command: BeginMove) -> Rejected | None:
         has_same_epoch = placement is not None and placement.epoch == state.index
         if has_same_epoch or shard_of(state, namespace) != command.source:
             message = f"namespace {namespace} has just been placed or moved; try again"
+            return Rejected(Reason.STALE_PLAN, message)
+    return _fence_refusal(state, command)
+
+
+def _fence_refusal(state: State, command: BeginMove) -> Rejected | None:
+    """The source found the ties, but its copy of the fence prefixes may have been behind."""
+    groups = fence_ties.groups(fence_ties.overlaps(state.access.namespaces.values()))
+    moved = frozenset(command.namespaces)
+    for other, group in groups.items():
+        is_left_behind = other not in moved and not moved.isdisjoint(group)
+        if is_left_behind and fence_ties.located(state, other) == command.source:
+            message = f"a fence prefix has just tied namespace {other} to the move; try again"
             return Rejected(Reason.STALE_PLAN, message)
     return None
 

@@ -1,0 +1,110 @@
+"""The steps of a move on its target, which follows the source's decision and never a timeout.
+
+COPYING -> VERIFIED -> INSTALLING -> ACTIVE
+   '----------'------> DISCARDED
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import transfer
+from tocsin_node.core.command import (
+    ActivateArrival,
+    BeginArrival,
+    DiscardArrival,
+    StagePiece,
+    VerifyArrival,
+)
+from tocsin_node.core.movement import Arrival, ArrivalStep
+from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.sharding import Ownership, Phase
+from tocsin_node.core.store.state import State
+
+_ABSENT = (Phase.RELEASED, Phase.ABORTED)
+_UNDECIDED = (ArrivalStep.COPYING, ArrivalStep.VERIFIED)
+
+
+def begin(state: State, command: BeginArrival) -> Result:
+    """The namespaces keep their phase until the copy starts, which may be minutes later."""
+    if _arrival(state, command.epoch, *_UNDECIDED) is not None:
+        return Applied(repeated=True)
+    if (last := state.moves.arrival) is not None and last.epoch >= command.epoch:
+        return _stale(command.epoch)
+    for namespace in command.namespaces:
+        held = state.sharding.ownership.get(namespace)
+        is_absent = held is None or (held.phase in _ABSENT and held.epoch < command.epoch)
+        if not is_absent or state.sharding.owns(namespace):
+            message = f"shard {state.sharding.shard_id} already has namespace {namespace}"
+            return Rejected(Reason.SHARD_REFUSED, message)
+    state.moves.put(Arrival(command.epoch, command.namespaces, command.source))
+    return Applied()
+
+
+def stage(state: State, command: StagePiece) -> Result:
+    arrival = _arrival(state, command.epoch, *_UNDECIDED)
+    if arrival is None:
+        return _stale(command.epoch)
+    if (refused := transfer.stage(state, command.epoch, command.number, command.piece)) is not None:
+        return refused
+    if not command.number:
+        _set_phase(state, arrival, Phase.RECEIVING)
+    return Applied()
+
+
+def verify(state: State, command: VerifyArrival) -> Result:
+    """Any driver's complete copy will do, since each was read while the source was sealed."""
+    arrival = _arrival(state, command.epoch, *_UNDECIDED)
+    if arrival is None:
+        return _stale(command.epoch)
+    if arrival.step is ArrivalStep.VERIFIED:
+        return Applied(repeated=True)
+    if (refused := transfer.verify(state, command.epoch, command.digest)) is not None:
+        return refused
+    state.moves.put(replace(arrival, step=ArrivalStep.VERIFIED))
+    return Applied()
+
+
+def activate(state: State, command: ActivateArrival) -> Result:
+    """Takes one bounded step; the first raises the index. Returns whether it was the last."""
+    if _arrival(state, command.epoch, ArrivalStep.ACTIVE) is not None:
+        return Applied(True, repeated=True)
+    arrival = _arrival(state, command.epoch, ArrivalStep.VERIFIED, ArrivalStep.INSTALLING)
+    if arrival is None:
+        return _stale(command.epoch)
+    if state.time_ms <= command.seal_time_ms:
+        return Rejected(Reason.NOT_DUE, "the target's cluster time is behind the source's")
+    if not transfer.install_step(state, command.epoch):
+        state.moves.put(replace(arrival, step=ArrivalStep.INSTALLING))
+        return Applied(False)
+    _set_phase(state, arrival, Phase.ACTIVE)
+    for namespace in arrival.namespaces:
+        transfer.excuse(state, namespace, command.quiet_time_ms)
+    state.moves.put(replace(arrival, step=ArrivalStep.ACTIVE))
+    return Applied(True)
+
+
+def discard(state: State, command: DiscardArrival) -> Result:
+    """Records the abort even if the move never began here, because its start may still arrive."""
+    last = state.moves.arrival
+    if last is None or last.epoch < command.epoch:
+        state.moves.put(Arrival(command.epoch, (), command.source, ArrivalStep.DISCARDED))
+    elif (arrival := _arrival(state, command.epoch, *_UNDECIDED)) is not None:
+        transfer.discard(state, command.epoch)
+        _set_phase(state, arrival, Phase.ABORTED)
+        state.moves.put(replace(arrival, step=ArrivalStep.DISCARDED))
+    return Applied()
+
+
+def _arrival(state: State, epoch: int, *steps: ArrivalStep) -> Arrival | None:
+    arrival = state.moves.arrival
+    return arrival if arrival and arrival.epoch == epoch and arrival.step in steps else None
+
+
+def _stale(epoch: int) -> Rejected:
+    return Rejected(Reason.STALE_PLAN, f"the target is not at this step of move {epoch}")
+
+
+def _set_phase(state: State, arrival: Arrival, phase: Phase) -> None:
+    for namespace in arrival.namespaces:
+        state.sharding.put(Ownership(namespace, arrival.epoch, phase, arrival.source))

@@ -1,0 +1,35 @@
+"""What the loops of a move need from their node. The simulation supplies its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from tocsin_node.core.command import Complete, ShardCommand
+from tocsin_node.core.result import Result
+from tocsin_node.core.store.state import State
+
+
+class NoAnswer(Exception):
+    """A command may or may not be applied, now or later."""
+
+
+class Site(Protocol):
+    @property
+    def state(self) -> State:
+        """This node's replica of its shard."""
+
+    def now_ms(self) -> int:
+        """Cluster time."""
+
+    def elapsed_ms(self) -> int:
+        """Monotonic time."""
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Calls a function after each applied entry."""
+
+    async def execute(self, shard: int, command: ShardCommand) -> Result:
+        """Proposes a command to any shard. Raises NoAnswer within a few seconds."""
+
+    async def end_leases(self, reports: Sequence[Complete]) -> None:
+        """Stops these attempts on their workers, and applies the reports."""

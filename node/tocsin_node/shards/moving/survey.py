@@ -1,0 +1,83 @@
+"""What a shard reports to home about its namespaces and its part in a move."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from tocsin_node.core.model import DAY_MS, Job, namespace_of
+from tocsin_node.core.movement import Step
+from tocsin_node.core.moving import departures
+from tocsin_node.core.rules import ties
+from tocsin_node.core.store.state import State
+from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.shards.moving.balance import Group
+from tocsin_node.shards.moving.driver import TRIES
+from tocsin_node.shards.procedures import Procedure, Procedures
+
+TIED = Procedure("move.tied", list[str], Group)  # without a forecast
+GROUPS = Procedure("move.groups", bool, list[Group])  # True: also namespaces without jobs
+PROGRESS = Procedure("move.progress", int, str)  # of an epoch
+
+_ACTIVITY = {
+    Step.SEALED: "copying",
+    Step.RELEASED: "activating on the target",
+    Step.PURGING: "active on the target; deleting the source's copy",
+}
+
+
+class _RunCounter(OccurrenceCounter):
+    def __init__(self, state: State, now_ms: int) -> None:
+        super().__init__(state, now_ms, DAY_MS // MINUTE_MS)
+        self.by_namespace = Counter[str]()
+
+    def _label(self, job: Job) -> str:
+        return namespace_of(job.name)
+
+    def _count(self, label: str, minute: int, count: int, example: Job) -> None:
+        self.by_namespace[label] += count
+
+
+class Survey:
+    def __init__(self, replica: Replica, procedures: Procedures) -> None:
+        self._replica = replica
+        procedures.add(TIED, self._tied)
+        procedures.add(GROUPS, self._groups)
+        procedures.add(PROGRESS, self._progress)
+
+    async def _tied(self, namespaces: list[str]) -> Group:
+        await self._replica.engine.read_barrier()
+        return self._group(ties.tied(self._replica.state, namespaces), Counter())
+
+    async def _groups(self, with_empty: bool) -> list[Group]:
+        await self._replica.engine.read_barrier()
+        state, clock = self._replica.state, self._replica.clock
+        runs, time_slice = _RunCounter(state, clock.now_ms()), TimeSlice(clock)
+        await time_slice.run(runs.scan(list(state.jobs.values())))
+        known = {*state.jobs_by_namespace, *(state.sharding.ownership if with_empty else ())}
+        found: list[Group] = []
+        for tied in ties.groups(state, sorted(filter(state.sharding.owns, known))):
+            found.append(self._group(tied, runs.by_namespace))
+            await time_slice.pause_if_expired()
+        return found
+
+    def _group(self, tied: dict[str, str], run_counts: Counter[str]) -> Group:
+        job_counts = self._replica.state.jobs_by_namespace
+        return Group(tied, sum(job_counts[n] for n in tied), sum(run_counts[n] for n in tied))
+
+    async def _progress(self, epoch: int) -> str:
+        state = self._replica.state
+        departure = state.moves.departure
+        if departure is None or departure.epoch != epoch:
+            return "starting"
+        if departure.step not in (Step.WAITING, Step.QUIET):
+            return _ACTIVITY.get(departure.step, "ending")
+        runs = departures.lease_count(state, departure.namespaces)
+        operations = len(departures.bulk_operations(state, departure.namespaces))
+        counts = (runs, "run"), (operations, "bulk operation")
+        what = " and ".join(f"{n} {noun}{'s' * (n > 1)}" for n, noun in counts if n)
+        waiting = f"waiting for {what or f'shard {departure.target}'}"
+        if departure.step is Step.WAITING:
+            return waiting
+        return f"starting no new runs, and {waiting} (try {departure.tries} of {TRIES})"
