@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
+
+from tocsin._transport import partial
 
 
 class ShardState(enum.StrEnum):
@@ -100,3 +103,25 @@ class Move:
     job_count: int
     start_time: datetime | None
     end_time: datetime | None
+
+
+@contextlib.contextmanager
+def allow_partial() -> Iterator[set[int]]:
+    """Lets the lists and summaries that are read in the block leave out unavailable shards.
+
+    Without it, such a call fails and names the shard. Writes, audits, exports, watches and the
+    access log in its default order always need every shard.
+
+    Returns:
+        The IDs of the shards that were left out. The set fills as calls are made.
+
+    Example:
+        >>> from tocsin.shards import allow_partial
+        >>> with allow_partial() as missing:
+        ...     names = [job.name for job in client.list_jobs()]
+        >>> names, missing
+        (['default/report'], set())
+    """
+    missing: set[int] = set()
+    with partial.collecting(missing):
+        yield missing

@@ -46,6 +46,7 @@ from tocsin_node.service.routing import Router
 from tocsin_node.service.services import Services
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedures
+from tocsin_node.shards.spanning.service import Spanning
 from tocsin_node.shards.triggers import ShardedTriggers
 
 # Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
@@ -183,6 +184,7 @@ class Server:
         if self.metrics is not None:
             await self.metrics.stop()
         if self._services is not None:
+            self._spanning.close()
             await self._services.close()
         await self.group.leadership.stop()
         if self._api is not None:
@@ -207,6 +209,7 @@ class Server:
         routing = self.shards.routing
         routing.local = LocalCalls(by_name, self._router, self.guard, self._queue, routing.checks)
         self._services.jobs.triggers.router = ShardedTriggers(routing)
+        self._spanning = Spanning(self.shards, self._services, self.guard, self._queue)
         self.health.register(server)
 
     def _load_certificates(self) -> NodeCertificates:

@@ -16,6 +16,7 @@ from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_upstream import resolved
+from tocsin._transport import partial
 from tocsin.errors import (
     AlreadyExists,
     Conflict,
@@ -54,7 +55,8 @@ def sync(
     errors = list(_argument_errors(declarations))
     if circular := cycles(documents):
         raise SyncError([*errors, *map(str, circular)])
-    owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
+    with partial.collecting(None):  # pruning needs every shard
+        owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
     if obsolete and not declared and not allow_empty:

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 
@@ -162,6 +162,23 @@ def stale_option(function: Function) -> Function:
         is_flag=True,
         help="Read from any node. The data may be out of date, but no quorum is needed.",
     )(function)
+
+
+def partial_option(function: Function) -> Function:
+    """--allow-partial, for lists that can span shards."""
+
+    @functools.wraps(function)
+    def command(*args: Any, allow_partial: bool, **kwargs: Any) -> None:
+        from tocsin._transport import partial  # noqa: PLC0415 - loads gRPC
+
+        missing: set[int] = set()
+        with partial.collecting(missing if allow_partial else None):
+            function(*args, **kwargs)
+        for shard in sorted(missing):
+            click.echo(f"partial result: shard {shard} did not answer", err=True)
+
+    text = "Leave out the shards that are unavailable, and name them on stderr."
+    return cast("Function", click.option("--allow-partial", is_flag=True, help=text)(command))
 
 
 def filter_option(noun: str, example: str) -> Callable[[Function], Function]:

@@ -25,7 +25,7 @@ from tocsin.cli._calendar_files import explained, load
 from tocsin.cli._files import recursive_option
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._options import Settings, global_options, partial_option, pass_settings
 from tocsin.cli._output import Column
 from tocsin.cli._values import BOUND
 
@@ -183,6 +183,7 @@ def _wait(client: Client, stored: Calendar) -> Calendar:
 
 @calendar.command("list", short_help="List calendars.")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
+@partial_option
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, namespace: str) -> None:

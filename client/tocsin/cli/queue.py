@@ -15,7 +15,14 @@ from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, filter_option, global_options, pass_settings, stale_option
+from tocsin.cli._options import (
+    Settings,
+    filter_option,
+    global_options,
+    partial_option,
+    pass_settings,
+    stale_option,
+)
 from tocsin.cli._output import Column
 from tocsin.cli._values import ParamType, shown_pause, until_option
 from tocsin.schedule import duration
@@ -85,6 +92,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     @group.command("list", short_help=f"List {noun}s.")
     @filter_option("those", "paused=true limited=true")
     @stale_option
+    @partial_option
     @global_options
     @pass_settings
     def list_(settings: Settings, /, *, filter_: str, stale: bool) -> None:

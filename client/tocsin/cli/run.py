@@ -31,6 +31,7 @@ from tocsin.cli._options import (
     cluster_options,
     filter_option,
     global_options,
+    partial_option,
     pass_settings,
     stale_option,
 )
@@ -96,6 +97,7 @@ run.add_command(export)
     show_default=True,
     help="Maximum runs to list; 0 for all.",
 )
+@partial_option
 @global_options
 @pass_settings
 def list_(

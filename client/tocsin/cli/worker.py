@@ -16,6 +16,7 @@ from tocsin.cli._options import (
     Settings,
     cluster_options,
     global_options,
+    partial_option,
     pass_settings,
 )
 from tocsin.cli._output import Column
@@ -113,6 +114,7 @@ worker.add_command(run_python)
 
 
 @worker.command("list", short_help="List workers.")
+@partial_option
 @global_options
 @pass_settings
 def list_(settings: Settings) -> None:

@@ -209,7 +209,9 @@ class AccessEvent(_message.Message):
     FOLLOWS_GAP_FIELD_NUMBER: _builtins.int
     DISPLAY_NAME_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
-    """Increases by one with each event."""
+    """Increases by one with each event. In a cluster with shards it exceeds 2^62, and rises in larger
+    steps.
+    """
     log_index: _builtins.int
     """The Raft log entry that made the change."""
     principal: _builtins.str

@@ -142,12 +142,15 @@ class GetOverviewResponse(_message.Message):
         CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
         MEAN_LATENESS_FIELD_NUMBER: _builtins.int
         MAX_LATENESS_FIELD_NUMBER: _builtins.int
+        STARTED_COUNT_FIELD_NUMBER: _builtins.int
         succeeded_count: _builtins.int
         """Runs that succeeded in this hour."""
         failed_count: _builtins.int
         """Runs that failed in this hour."""
         cancelled_count: _builtins.int
         """Runs that were cancelled in this hour."""
+        started_count: _builtins.int
+        """Runs that started in this hour."""
         @_builtins.property
         def start_time(self) -> _timestamp_pb2.Timestamp:
             """A whole UTC hour."""
@@ -169,10 +172,11 @@ class GetOverviewResponse(_message.Message):
             cancelled_count: _builtins.int = ...,
             mean_lateness: _duration_pb2.Duration | None = ...,
             max_lateness: _duration_pb2.Duration | None = ...,
+            started_count: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["max_lateness", b"max_lateness", "mean_lateness", b"mean_lateness", "start_time", b"start_time"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "max_lateness", b"max_lateness", "mean_lateness", b"mean_lateness", "start_time", b"start_time", "succeeded_count", b"succeeded_count"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "max_lateness", b"max_lateness", "mean_lateness", b"mean_lateness", "start_time", b"start_time", "started_count", b"started_count", "succeeded_count", b"succeeded_count"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -394,7 +398,7 @@ class GetForecastResponse(_message.Message):
         count: _builtins.int
         """Occurrences due in it."""
         job: _builtins.str
-        """A job whose schedule contributes the most to it."""
+        """A job whose schedule contributes the most to it. It can be empty in a cluster with shards."""
         @_builtins.property
         def time(self) -> _timestamp_pb2.Timestamp:
             """The start of the minute."""

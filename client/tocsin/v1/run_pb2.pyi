@@ -1250,8 +1250,11 @@ class WatchRunsResponse(_message.Message):
     HEARTBEAT_FIELD_NUMBER: _builtins.int
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     LEADERLESS_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
-    """Send this as `from_revision` to resume the watch."""
+    """Send this as `from_revision` to resume the watch. Across shards it is 2^62 plus a cluster time
+    in milliseconds, and a resumed watch may repeat changes.
+    """
     heartbeat: _builtins.bool
     """The message has no changes. An idle stream gets one at least every 5 seconds."""
     caught_up: _builtins.bool
@@ -1264,6 +1267,10 @@ class WatchRunsResponse(_message.Message):
         once.
         """
 
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Used between nodes: the active shards that the sender knows of."""
+
     def __init__(
         self,
         *,
@@ -1272,10 +1279,11 @@ class WatchRunsResponse(_message.Message):
         heartbeat: _builtins.bool = ...,
         caught_up: _builtins.bool = ...,
         leaderless: _builtins.bool = ...,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "heartbeat", b"heartbeat", "leaderless", b"leaderless", "revision", b"revision", "runs", b"runs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "heartbeat", b"heartbeat", "leaderless", b"leaderless", "revision", b"revision", "runs", b"runs", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,6 +27,7 @@ from tocsin_node.api.metadata import (
     INVALID_SHARD,
     LEADER_ADDRESS_KEY,
     LEADER_ID_KEY,
+    MISSING_SHARDS_KEY,
     OWNER_KEY,
     SHARD_KEY,
     TERM_KEY,
@@ -118,8 +119,12 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                     response = await self._router.route(method, handler, request, context)
             except Exception as error:
                 await self._fail(call, error, method, request)
-            owner = () if context.owner is None else ((OWNER_KEY, str(context.owner)),)
-            call.set_trailing_metadata(self._leader_metadata() + owner)
+            trailing = self._leader_metadata()
+            if context.owner is not None:
+                trailing += ((OWNER_KEY, str(context.owner)),)
+            if context.missing:
+                trailing += ((MISSING_SHARDS_KEY, ",".join(map(str, context.missing))),)
+            call.set_trailing_metadata(trailing)
             return response
 
         return serve

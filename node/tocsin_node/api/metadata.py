@@ -18,6 +18,8 @@ RELAY_KEY = "tocsin-relay"  # asks a follower to relay a stream instead of redir
 SHARD_KEY = "tocsin-shard"  # pins a call to one shard; in a response, the shard of the port
 SHARD_AWARE_KEY = "tocsin-shard-aware"  # the caller knows the error reasons of shards
 OWNER_KEY = "tocsin-owner"  # in a response, the shard that owns the request's namespace
+ALLOW_PARTIAL_KEY = "tocsin-allow-partial"
+MISSING_SHARDS_KEY = "tocsin-missing-shards"  # in a partial response: ids, separated by commas
 DETAILS_KEY = "grpc-status-details-bin"
 
 Metadata = tuple[tuple[str, str | bytes], ...]
@@ -47,6 +49,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.relay = value == "1"
         elif key == SHARD_KEY:
             context.shard = int(value) if _SHARD.fullmatch(value) else INVALID_SHARD
+        elif key == ALLOW_PARTIAL_KEY:
+            context.allow_partial = value == "1"
         elif key == SHARD_AWARE_KEY:
             context.shard_aware = value == "1"
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):

@@ -44,7 +44,7 @@ async def export_page(
 ) -> run_pb2.ExportRunsResponse:
     """One page. Raises RequestError for a cursor of another export or cluster."""
     parameters = "ExportRuns", request.parent, request.filter
-    start = _decode(state, request.cursor, parameters) or Cursor(0, "", _watermark(state, parent))
+    start = decode(state, request.cursor, parameters) or Cursor(0, "", watermark_of(state, parent))
     response = run_pb2.ExportRunsResponse(caught_up=True)
     position, last, scanned = (state.index + 1, ""), (start.end_index, start.name), 0
     async for run in _finished(state, parent, last, pace, wanted.with_children):
@@ -61,14 +61,14 @@ async def export_page(
         if held:  # A cursor must not name a run that the caller may not see.
             last = run.end_index, run.name
     # Checked last, because runs can be evicted while the scan pauses.
-    watermark = _watermark(state, parent)
+    watermark = watermark_of(state, parent)
     response.gap = watermark > start.watermark and _reaches(state, parent, watermark, start)
     known = watermark if response.gap else start.watermark
     response.cursor = encode_token((position[0], f"{known} {position[1]}"), *parameters)
     return response
 
 
-def _decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | None:
+def decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | None:
     try:
         position = decode_token(text, *parameters)
         if position is None:
@@ -112,7 +112,7 @@ async def _finished(
                     yield run
 
 
-def _watermark(state: State, parent: Parent) -> int:
+def watermark_of(state: State, parent: Parent) -> int:
     """For the namespaces that the export covers. A restore counts as evicting what it undid."""
     evicted, only = state.retention.evicted, parent.namespace or namespace_of(parent.job)
     namespaces = [only] if only else evicted if parent.permitted is None else parent.permitted

@@ -106,14 +106,14 @@ def decode_token(text: str, *parameters: str) -> Position | None:
     if not text:
         return None
     if len(text) > TOKEN_CHARS_MAX:
-        raise _not_a_token()
+        raise not_a_token()
     try:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         token = msgspec.msgpack.decode(data, type=_Token)
     except (binascii.Error, ValueError, msgspec.MsgspecError):
-        raise _not_a_token() from None
+        raise not_a_token() from None
     if token.list_digest != _digest(parameters):
-        raise _not_a_token()
+        raise not_a_token()
     return token.time_ms, token.name
 
 
@@ -121,8 +121,8 @@ def _digest(parameters: tuple[str, ...]) -> bytes:
     return hashlib.blake2b(msgspec.msgpack.encode(parameters), digest_size=8).digest()
 
 
-def _not_a_token() -> RequestError:
-    message = (
+def not_a_token(message: str = "") -> RequestError:
+    message = message or (
         "not a valid token for this list; use the original parameters, or list again without "
         "a token"
     )

@@ -14,18 +14,21 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice
+
+from msgspec import structs
 
 from tocsin_node.admission import Parent, RequestError
 from tocsin_node.core import machine
 from tocsin_node.core.command import RequestKey, SweepRuns
-from tocsin_node.core.model import Run
+from tocsin_node.core.model import JobSpec, Run
+from tocsin_node.core.movement import ArrivalStep
 from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
 from tocsin_node.core.rules.sweep import Sweep
 from tocsin_node.raft.errors import RaftError
-from tocsin_node.replica import Replica
+from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
 from tocsin_node.service._filters import RunFilter, runs_of_job
@@ -83,7 +86,7 @@ class Sweeps:
             task = spawn(
                 self._sweep(key, wide),
                 f"bulk operation {request_id}",
-                expected=(RaftError, RequestError),
+                expected=(RaftError, Refused, RequestError),
             )
             self._tasks[request_id] = (key.digest, task)
             task.add_done_callback(lambda task: self._over(request_id, task))
@@ -94,6 +97,29 @@ class Sweeps:
                 raise RequestError("REQUEST_ID_REUSED", message)
         done, _ = await asyncio.wait({task}, timeout=min(ANSWER_WITHIN_S, timeout / 2))
         return task.result() if done else self._so_far(key)
+
+    async def change_arrived(
+        self, key: RequestKey, wide: Wide, swept: Sweep, *, timeout: float
+    ) -> Sweep:
+        """After a finished request, also changes the runs that have since moved to this shard.
+
+        Their old shard refused to change them while they moved, so the caller repeats the request.
+        """
+        state = self._replica.state
+        arrival, known = state.moves.arrival, state.requests.find(key)
+        if arrival is None or known is None:
+            return swept
+
+        def existed(run: Run, spec: JobSpec) -> bool:
+            time_ms = run.end_time_ms if wide.retry else run.create_time_ms
+            return time_ms is not None and time_ms <= known.time_ms
+
+        earlier = replace(wide.filter, tests=(existed, *wide.filter.tests))
+        has_arrived = arrival.step is ArrivalStep.ACTIVE
+        again = structs.replace(key, id=f"{key.id}.{arrival.epoch}.{has_arrived:d}")
+        more = await self.change(again, replace(wide, filter=earlier), timeout=timeout)
+        count = more.changed_count
+        return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 
     async def count(self, wide: Wide) -> Counter[str]:
         """How many runs of each job a request would concern."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
@@ -29,6 +29,8 @@ class CallContext:
         relay: the caller cannot reach the leader, and asks this node to relay the stream.
         shard: the call is pinned to this shard, which alone must answer it.
         shard_aware: the caller knows the error reasons of shards.
+        allow_partial: a read that spans shards may leave out those that cannot answer.
+        missing: the shards that it left out.
         owner: the shard that answered a call for one namespace; set by routing.
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
@@ -43,6 +45,8 @@ class CallContext:
     forwarded: bool = False
     relay: bool = False
     shard_aware: bool = False
+    allow_partial: bool = False
+    missing: Sequence[int] = ()
     owner: int | None = None
     authorization: str = field(default="", repr=False)
     peer: Callable[[], str] = str

@@ -12,7 +12,8 @@ import dataclasses
 import logging
 from bisect import bisect_right
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -25,7 +26,7 @@ from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, digest
-from tocsin_node.core.model import Run, RunState
+from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules import fanout
 from tocsin_node.core.rules import runs as core_runs
@@ -45,8 +46,10 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
+from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
 from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
@@ -57,8 +60,11 @@ PIECE_RUNS = 10_000  # names that a watch holds at a time
 FRAME_RUNS = 500
 WATCHES_MAX = 1_000
 JOBS_TOLD_MAX = 100  # of those that a filter matches runs of
+TIME_BASE = 2**62  # a revision from here on is a cluster time; see shards/spanning/watch.py
 
 _ChangeRequest = run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest
+_Frames = AsyncGenerator[run_pb2.WatchRunsResponse, None]
+_Command = Callable[[RequestKey, tuple[str, ...]], commands.Command]
 
 _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
 
@@ -76,6 +82,10 @@ class RunService:
         *,
         knows_leader: Callable[[], bool] = lambda: True,
     ) -> None:
+        self.watch_by_time: Callable[[run_pb2.WatchRunsRequest, CallContext], _Frames] | None = None
+        self._by_creation = RunOrder(
+            replica, _position, lambda run: run.create_index, _created_after
+        )
         self._knows_leader = knows_leader
         self._replica = replica
         self._slices = slices
@@ -130,9 +140,16 @@ class RunService:
         response = run_pb2.ListRunsResponse()
         page, pace, last = Page(size), self._slices.begin(), None
         state = self._replica.state
-        for at, name in enumerate(
-            _newest_first(state, _oldest_first(state, parent, wanted), position)
-        ):
+        names = _own_names(state, parent, wanted)
+        if names is None and state.moves.arrival is not None:
+            await self._by_creation.update(pace)
+            earlier = self._by_creation.before(position or (TIME_BASE, ""))
+            newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
+        else:
+            newest_first = _newest_first(
+                state, list(state.runs if names is None else names), position
+            )
+        for at, name in enumerate(newest_first):
             if at % LOOK_EVERY == 0:
                 await pace.look()
             run = state.runs.get(name)
@@ -150,6 +167,14 @@ class RunService:
     async def ExportRuns(  # noqa: N802
         self, request: run_pb2.ExportRunsRequest, context: CallContext
     ) -> run_pb2.ExportRunsResponse:
+        parent, wanted, page = await self.admit_export(request, context)
+        state, pace = self._replica.state, self._slices.begin()
+        return await export_page(state, request, parent, wanted, page=page, pace=pace)
+
+    async def admit_export(
+        self, request: run_pb2.ExportRunsRequest, context: CallContext
+    ) -> tuple[Parent, RunFilter, Page]:
+        """Checks the request, and waits until the state is current."""
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
         wanted = run_filter(request.filter, faults)
@@ -158,15 +183,14 @@ class RunService:
         await self._fresh(False, context)
         self._replica.require_schema(6)  # Before it, evictions are not recorded.
         self._refuse_undone(0)
-        parent, pace = context.caller.narrow(parent), self._slices.begin()
-        return await export_page(self._replica.state, request, parent, wanted, page=page, pace=pace)
+        return context.caller.narrow(parent), wanted, page
 
     async def CancelRuns(  # noqa: N802
         self, request: run_pb2.CancelRunsRequest, context: CallContext
     ) -> run_pb2.CancelRunsResponse:
         faults = Violations()
         reason = admission.note(request.reason, "reason", faults)
-        names = _names(request, faults)
+        names = run_names(request, faults)
         if not request.filter:
             self._check_id(request, faults)
             faults.refuse_if_any()
@@ -175,11 +199,11 @@ class RunService:
                     **await self._would_change(names, retry=False, context=context)
                 )
             return run_pb2.CancelRunsResponse(
-                **await self._change(
+                **await self._change_named(
                     request.request_id,
                     names,
                     lambda key, part: commands.CancelRuns(key, part, reason),
-                    digest("CancelRuns", names, reason),
+                    lambda names: digest("CancelRuns", names, reason),
                     context,
                 )
             )
@@ -194,7 +218,7 @@ class RunService:
         method = "RetryRuns/current" if current else "RetryRuns"
         method += "/ignore-needs" * request.ignore_needs + "/downstream" * request.downstream
         faults = Violations()
-        names = _names(request, faults)
+        names = run_names(request, faults)
         if request.filter and request.downstream:
             faults.add("downstream", "cannot be used with a filter; name the runs")
         if not request.filter:
@@ -207,11 +231,11 @@ class RunService:
                     )
                 )
             response = run_pb2.RetryRunsResponse(
-                **await self._change(
+                **await self._change_named(
                     request.request_id,
                     names,
                     lambda key, part: commands.RetryRuns(key, part, current, request.ignore_needs),
-                    digest(method, names),
+                    lambda names: digest(method, names),
                     context,
                 )
             )
@@ -242,30 +266,53 @@ class RunService:
         names = tuple(reversed(found))
         body = digest("RetryRuns", names)
         request_id = f"{request.request_id}.{body.hex()[:8]}"
-        changed = await self._change(request_id, names, commands.RetryRuns, body, context)
-        return list(reversed(changed["results"]))
+        key = self._key(context, request_id, body)
+        return list(reversed(await self._change(key, names, commands.RetryRuns, context)))
 
     def _check_id(self, request: _ChangeRequest, faults: Violations) -> None:
         if request.request_id or not request.validate_only:
             admission.request_id(request.request_id, faults)
 
-    def _key(self, context: CallContext, request_id: str, body: bytes) -> RequestKey:
-        return context.request_key(request_id, body, self._replica.clock.now_ms())
+    def _key(
+        self, context: CallContext, request_id: str, body: bytes, namespace: str = ""
+    ) -> RequestKey:
+        """With shards, the record of a request for one namespace must move with that namespace."""
+        key = context.request_key(request_id, body, self._replica.clock.now_ms())
+        is_sharded = self._replica.state.sharding.is_sharded
+        return replace(key, scope=namespace) if namespace and is_sharded else key
 
-    async def _change(
+    async def _change_named(
         self,
         request_id: str,
         names: tuple[str, ...],
-        command: Callable[[RequestKey, tuple[str, ...]], commands.Command],
-        body: bytes,
+        command: _Command,
+        body: Callable[[tuple[str, ...]], bytes],
         context: CallContext,
     ) -> dict[str, Any]:
+        """With shards, the runs of each namespace are changed as a request of their own."""
+        is_sharded = self._replica.state.sharding.is_sharded
+        namespaces = [namespace_of(name) if is_sharded else "" for name in names]
+        groups: dict[str, list[str]] = {}
+        for namespace, name in zip(namespaces, names, strict=True):
+            groups.setdefault(namespace, []).append(name)
+
+        async def change(namespace: str) -> Iterator[run_pb2.ItemResult]:
+            own = tuple(groups[namespace])
+            key = self._key(context, request_id, body(own), namespace)
+            return iter(await self._change(key, own, command, context))
+
+        answers = all_answers(await asyncio.gather(*map(change, groups), return_exceptions=True))
+        results = dict(zip(groups, answers, strict=True))
+        return _counted([next(results[namespace]) for namespace in namespaces])
+
+    async def _change(
+        self, key: RequestKey, names: tuple[str, ...], command: _Command, context: CallContext
+    ) -> list[run_pb2.ItemResult]:
         """Changes the runs of these names in slices, each an entry under an id of its own.
 
         The first has the caller's id, the others one that no caller can choose. If the leader is
         lost in between, the repeat answers the slices that were done, and does the others.
         """
-        key = self._key(context, request_id, body)
         results: list[run_pb2.ItemResult] = []
         while (at := len(results)) < len(names):
             part = names[at : at + SLICE_RUNS]
@@ -282,7 +329,7 @@ class RunService:
             refusals: Any = applied.value
             part = names[at : at + len(refusals)]  # a repeated slice keeps its first length
             results += [_item(name, why) for name, why in zip(part, refusals, strict=True)]
-        return _counted(results)
+        return results
 
     async def _would_change(
         self,
@@ -320,8 +367,10 @@ class RunService:
                     run_pb2.MatchedJob(job=job, run_count=count) for job, count in most
                 ],
             }
-        key = self._key(context, request.request_id, body)
+        key = self._key(context, request.request_id, body, namespace_of(request.parent))
         swept = await self._sweeps.change(key, wide, timeout=context.timeout_s())
+        if swept.done and not request.parent:
+            swept = await self._sweeps.change_arrived(key, wide, swept, timeout=context.timeout_s())
         return {
             "matched_count": swept.matched_count,
             "changed_count": swept.changed_count,
@@ -345,7 +394,13 @@ class RunService:
 
     async def WatchRuns(  # noqa: N802
         self, request: run_pb2.WatchRunsRequest, context: CallContext
-    ) -> AsyncIterator[run_pb2.WatchRunsResponse]:
+    ) -> _Frames:
+        is_sharded = self._replica.state.sharding.is_sharded
+        if request.from_revision >= TIME_BASE and is_sharded and self.watch_by_time is not None:
+            async with aclosing(self.watch_by_time(request, context)) as frames:
+                async for frame in frames:
+                    yield frame
+            return
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
         wanted = run_filter(request.filter, faults)
@@ -385,7 +440,7 @@ class RunService:
                 detail={"oldest_revision": str(state.feed.dropped_revision)},
             )
 
-    async def _frames(self, watch: _Watch) -> AsyncIterator[run_pb2.WatchRunsResponse]:
+    async def _frames(self, watch: _Watch) -> _Frames:
         """What has changed since the watch's revision, then what changes, for ever."""
         clock = self._replica.clock
         existed_until = max(self._replica.state.index, watch.revision)
@@ -411,7 +466,7 @@ class RunService:
                 await asyncio.sleep(COALESCE_S)
         raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another node")
 
-    async def _news(self, watch: _Watch) -> AsyncIterator[run_pb2.WatchRunsResponse]:
+    async def _news(self, watch: _Watch) -> _Frames:
         """The next piece of what changed since the watch's revision, oldest change first.
 
         Moves the revision on, by one piece; sends nothing where nothing in it is wanted.
@@ -501,13 +556,23 @@ def _is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> boo
     return parent.holds(run.job) and wanted.matches(run, state.spec_of(run))
 
 
-def _oldest_first(state: State, parent: Parent, wanted: RunFilter) -> list[str]:
+def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:
+    """The runs that can match, oldest first. None if that is all runs."""
     if wanted.parent:
-        return list(state.families.children.get(wanted.parent, ()))
+        return state.families.children.get(wanted.parent, ())
     own = state.run_indexes.get(parent.job)
     if not parent.job or (wanted.with_children and own is not None and own.children is not None):
-        return list(state.runs)  # the only order that has both a job's runs and its children
-    return list(state.runs_by_job.get(parent.job, ()))
+        return None  # the only order that has both a job's runs and its children
+    return state.runs_by_job.get(parent.job, ())
+
+
+def _position(run: Run) -> Position:
+    return run.create_time_ms, run.name
+
+
+def _created_after(state: State, index: int) -> list[str]:
+    names = list(state.runs)
+    return names[bisect_right(names, index, key=lambda name: state.runs[name].create_index) :]
 
 
 def _newest_first(state: State, names: list[str], after: Position | None) -> Iterator[str]:
@@ -537,7 +602,7 @@ def _create_time_ms(state: State, name: str) -> int | None:
     return None if run is None else run.create_time_ms
 
 
-def _names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
+def run_names(request: _ChangeRequest, faults: Violations) -> tuple[str, ...]:
     """The names that a change is asked for; none where it has a filter."""
     if request.filter:
         if request.names:

@@ -26,7 +26,7 @@ class Services:
 
     def __init__(self, group: RaftGroup, queue: CallQueue) -> None:
         replica, dispatcher = group.replica, group.dispatcher
-        slices = Slices(replica.clock)
+        self.slices = slices = Slices(replica.clock)
         self.runs = RunService(
             replica, slices, dispatcher, knows_leader=lambda: group.leadership.leader_id is not None
         )
@@ -65,6 +65,12 @@ class Services:
                 queues is None or not queues.isdisjoint(each.queues) for each in dispatcher.sessions
             ),
         )
+
+    def forget_scans(self) -> None:
+        """Makes the next calls scan again, because namespaces have moved."""
+        self.overview.forget()
+        self.stalls.forget()
+        self.usage.forget()
 
     async def close(self) -> None:
         """Ends trigger streams and watches, which would otherwise delay shutdown."""

@@ -16,6 +16,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from tocsin._transport import partial
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, InvalidArgument
 from tocsin_node.service.access.guard import PUBLIC_BYTES_MAX
@@ -40,10 +41,15 @@ async def _call(method: MethodDescriptor, request: Request) -> Response:
     headers = {}
     if getattr(message, "request_id", None) == "":
         message.request_id = headers[openapi.REQUEST_ID_HEADER] = new_request_id()
+    missing: set[int] = set()
+    allows_partial = request.headers.get(partial.ALLOW_PARTIAL) == "1"
     try:
-        response = JSONResponse(_to_json(await backend.call(token, message)))
+        with partial.collecting(missing if allows_partial else None):
+            response = JSONResponse(_to_json(await backend.call(token, message)))
     except ApiError as error:
         response = error_response(error)
+    if missing:
+        headers[partial.MISSING_SHARDS] = ",".join(map(str, sorted(missing)))
     response.headers.update(headers)
     return response
 

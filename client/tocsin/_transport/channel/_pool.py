@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 from google.rpc import status_pb2
 
-from tocsin._transport import call_queue, discovery
+from tocsin._transport import call_queue, discovery, partial
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
 from tocsin._transport.channel._grpc import (
@@ -709,13 +709,14 @@ class Pool:
             call = method(link.stubs)(
                 request,
                 timeout=max(within, 0.001),
-                metadata=(*self._call_metadata(), *self._first_sent(request)),
+                metadata=(*self._call_metadata(), *self._first_sent(request), *partial.metadata()),
             )
             async with link.waiting(limited=True) if watched else contextlib.nullcontext():
                 response = await call
             link.succeeded()
             sources = await call.initial_metadata(), await call.trailing_metadata()
             self._learn_from(link, *sources, request=request)
+            partial.note(sources[1])
         except grpc.aio.AioRpcError as error:
             return self._decode(node, error)
         except Superseded:

@@ -20,6 +20,7 @@ from tocsin.cli._options import (
     Settings,
     filter_option,
     global_options,
+    partial_option,
     pass_settings,
     range_options,
     stale_option,
@@ -51,6 +52,7 @@ WATCH_EVERY_S = 2.0
 @filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
 @click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
 @stale_option
+@partial_option
 @global_options
 @pass_settings
 def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:

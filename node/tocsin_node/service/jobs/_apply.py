@@ -24,7 +24,7 @@ from tocsin_node.config import Config
 from tocsin_node.core import command as commands
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.job_traits import has_relative_names
-from tocsin_node.core.model import JobSpec
+from tocsin_node.core.model import JobSpec, namespace_of
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.jobs import CHANGED, CREATED, UNCHANGED, outcome_mark
 from tocsin_node.planning import planner
@@ -194,12 +194,11 @@ class Applying:
             else:
                 open_[place] = one
         for round_ in range(rounds):
-            parts = list(_parts(open_))
+            parts, keys = self._cut(open_, round_)
             # One after the other into the log, since a job may come after one before it.
             stored: list[asyncio.Future[list[Outcome]]] = []
             try:
-                for number, part in enumerate(parts):
-                    key = self._key(f"{round_}.{number}", part)
+                for part, key in zip(parts, keys, strict=True):
                     command, refused = await self._decide(key, part, create, decide)
                     storing = self._store(command, part, refused)
                     # The call reports every failure, through `all_answers`.
@@ -216,11 +215,29 @@ class Applying:
             open_ = moved
         return [done[place] for place in range(len(wanted))]
 
-    def _key(self, suffix: str, part: _Part) -> RequestKey:
+    def _cut(
+        self, wanted: dict[int, Wanted], round_: int
+    ) -> tuple[list[_Part], Iterator[RequestKey]]:
+        """The parts and their keys. With shards, both depend only on one namespace's jobs."""
+        if not self._replica.state.sharding.is_sharded:
+            numbered = [(n, part, self._request.scope) for n, part in enumerate(_parts(wanted))]
+        else:
+            namespaces: dict[str, dict[int, Wanted]] = {}
+            for place, one in wanted.items():
+                namespaces.setdefault(namespace_of(one.name), {})[place] = one
+            numbered = [
+                (number, part, namespace)
+                for namespace, own in namespaces.items()
+                for number, part in enumerate(_parts(own, _has_foreign_upstream))
+            ]
+            numbered.sort(key=lambda each: each[1][0][0])
+        keys = (self._key(f"{round_}.{number}", part, scope) for number, part, scope in numbered)
+        return [part for _, part, _ in numbered], keys
+
+    def _key(self, suffix: str, part: _Part, scope: str) -> RequestKey:
         body = [(one.name, one.written, one.payload, one.etag) for _, one in part]
-        return replace(
-            self._request, id=f"{self._request.id}.{suffix}", digest=digest("ApplyJobs", body)
-        )
+        request_id = f"{self._request.id}.{suffix}"
+        return replace(self._request, id=request_id, digest=digest("ApplyJobs", body), scope=scope)
 
     async def _decide(
         self, key: RequestKey, part: _Part, create: Create, decide: Decide
@@ -304,11 +321,21 @@ def _counted(text: str) -> Iterator[tuple[int, str]]:
         yield int(digits), word.removeprefix(digits)
 
 
-def _parts(wanted: dict[int, Wanted]) -> Iterator[_Part]:
+def _has_foreign_upstream(one: Wanted) -> bool:
+    """Such a job starts a part, so that the jobs before it in the call are stored first."""
+    after, needs = one.shape.after, one.shape.needs
+    upstream = [each.job for each in after] + [each.job for each in needs]
+    return any(namespace_of(job) != namespace_of(one.name) for job in upstream)
+
+
+def _parts(
+    wanted: dict[int, Wanted], starts: Callable[[Wanted], bool] | None = None
+) -> Iterator[_Part]:
     part: list[tuple[int, Wanted]] = []
     size_bytes = 0
     for place, one in wanted.items():
-        if part and (len(part) >= PART_JOBS or size_bytes + one.size_bytes > PART_BYTES):
+        is_full = len(part) >= PART_JOBS or size_bytes + one.size_bytes > PART_BYTES
+        if part and (is_full or (starts is not None and starts(one))):
             yield part
             part, size_bytes = [], 0
         part.append((place, one))

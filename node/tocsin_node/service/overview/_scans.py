@@ -49,6 +49,10 @@ class Scans:
                 task.result()
         return scan.result
 
+    def forget(self) -> None:
+        """Scans under way still answer the callers that wait for them."""
+        self._scans.clear()
+
     def close(self) -> None:
         for scan in self._scans.values():
             if scan.task is not None:

@@ -29,6 +29,11 @@ MESSAGE_CHARS = 200
 _NUMBERS = re.compile(r"[0-9][0-9a-f]*")
 
 
+def failure_key(kind: str, message: str) -> tuple[str, str]:
+    """Errors that differ only in their numbers are grouped."""
+    return kind, _NUMBERS.sub("0", message)
+
+
 @dataclass(slots=True)
 class _Hour:
     ended: Counter[RunState] = field(default_factory=Counter)
@@ -75,6 +80,7 @@ class Summary:
                 succeeded_count=hour.ended[RunState.SUCCEEDED],
                 failed_count=hour.ended[RunState.FAILED],
                 cancelled_count=hour.ended[RunState.CANCELLED],
+                started_count=hour.started,
             )
             put_time(proto.start_time, number * HOUR_MS)
             proto.mean_lateness.FromMilliseconds(hour.total_lateness_ms // max(1, hour.started))
@@ -102,7 +108,7 @@ class Summary:
             kind = attempt.error_kind or attempt.outcome.lower()
             if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
                 message = last_line(attempt.error_message, MESSAGE_CHARS)
-        key = kind, _NUMBERS.sub("0", message)
+        key = failure_key(kind, message)
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
             self._groups[key] = self._response.FailureGroup(error_kind=kind, error_message=message)
         if (group := self._groups.get(key)) is not None:

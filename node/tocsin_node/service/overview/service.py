@@ -52,7 +52,7 @@ class OverviewService(ServiceBase):
         self._slices = slices
         self._names = names
         self._scans = Scans(replica.clock)
-        self.close = self._scans.close
+        self.close, self.forget = self._scans.close, self._scans.forget
         self._texts = SearchTexts()
         replica.subscribe(self._texts.on_changes)
 

@@ -36,7 +36,7 @@ class Stalls(ServiceBase):
         self._serving = serving
         self._names = names
         self._scans = Scans(replica.clock)
-        self.close = self._scans.close
+        self.close, self.forget = self._scans.close, self._scans.forget
 
     def diagnosis(self, caller: Caller) -> Diagnosis:
         replica = self._replica

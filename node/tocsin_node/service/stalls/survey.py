@@ -27,6 +27,11 @@ SHARDS = 256
 Group = job_pb2.ListStallsResponse.Group
 
 
+def order(group: Group) -> tuple[int, int, str]:
+    """Sorts the largest group first."""
+    return -group.job_count, -group.stall.run_count, group.stall.message
+
+
 class _Seen:
     """A set of names in shards, because growing or freeing one large set takes too long."""
 
@@ -117,9 +122,6 @@ class Survey:
         return self._response
 
     def _add_largest_groups(self) -> Iterator[None]:
-        def order(group: Group) -> tuple[int, int, str]:
-            return -group.job_count, -group.stall.run_count, group.stall.message
-
         largest, groups = list[Group](), iter(self._groups.values())
         while part := list(islice(groups, 2 * GROUPS_SHOWN)):
             largest = nsmallest(GROUPS_SHOWN, largest + part, key=order)

@@ -45,6 +45,10 @@ class Shared(Generic[_S]):
             return last
         return await asyncio.shield(task)  # a caller that gives up finds the result next time
 
+    def forget(self) -> None:
+        """Makes the next caller wait for a new scan."""
+        self._task, self._end_ms = None, self._clock.elapsed_ms() - 2 * self._rest_max_ms
+
     def close(self) -> None:
         if self._task is not None:
             self._task.cancel()
@@ -57,7 +61,10 @@ class Shared(Generic[_S]):
         try:
             scan = self._begin()
             await self._slices.begin().run(scan.steps())
-            self.last, self._end_ms = scan, self._clock.elapsed_ms()
+            if self._task is asyncio.current_task():
+                self.last, self._end_ms = scan, self._clock.elapsed_ms()
+            self.last = self.last or scan
             return scan
         finally:
-            self._task = None
+            if self._task is asyncio.current_task():
+                self._task = None

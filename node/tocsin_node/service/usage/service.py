@@ -49,6 +49,10 @@ class UsageService(ServiceBase):
         for shared in self._backlog, self._upcoming, self._ranking:
             shared.close()
 
+    def forget(self) -> None:
+        for shared in self._backlog, self._upcoming, self._ranking:
+            shared.forget()
+
     def _release_replaced_state(self, changes: Changes) -> None:
         if changes.restored:
             self._upcoming.last = self._ranking.last = None
@@ -64,6 +68,19 @@ class UsageService(ServiceBase):
     async def ListUsage(  # noqa: N802
         self, request: pb.ListUsageRequest, context: CallContext
     ) -> pb.ListUsageResponse:
+        return (await self.page(request, context))[0]
+
+    async def page(
+        self,
+        request: pb.ListUsageRequest,
+        context: CallContext,
+        holds: Callable[[str], bool] | None = None,
+    ) -> tuple[pb.ListUsageResponse, list[int], str]:
+        """The response, the rank of each row, and the id of the order if it is kept.
+
+        Args:
+            holds: for one shard's part of a list, whether a namespace is on this shard.
+        """
         faults, caller = Violations(), context.caller
         parent = admission.parent(request.parent, "parent", faults, job_allowed=False).namespace
         text = admission.note(request.query, "query", faults).lower()
@@ -85,6 +102,7 @@ class UsageService(ServiceBase):
                 if text in name
                 and parent in ("", name)
                 and (caller.sees_totals or caller.sees(name))
+                and (holds is None or holds(name))
             )
         first = bisect_right(ranks, (position[0], after)) if position else 0
         response = pb.ListUsageResponse(total_size=len(ranks))
@@ -97,7 +115,8 @@ class UsageService(ServiceBase):
             response.next_page_token = encode_token(
                 (rank, f"{self._keep(order)}/{name}"), *parameters
             )
-        return response
+        shown = [rank for rank, _ in ranks[first : first + size]]
+        return response, shown, "" if holds is None else self._keep(order)
 
     async def _order(self, usage: Usage, parent: str, caller: Caller) -> list[Rank]:
         own = {parent} if parent else None if caller.sees_totals else caller.scopes[Role.VIEWER]

@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from tocsin._specs.times import in_zone, known_zone, parse_instant
+from tocsin._transport import partial
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
 from tocsin.v1 import cluster_pb2
 from tocsin_node.core.model import namespace_of
@@ -34,6 +35,7 @@ class View:
         self.display_name = ""  # of a user who used single sign-on
         self.granted_queues: dict[str, list[str]] = {}  # by namespace
         self.stale = False  # there is no leader
+        self.missing_shards: set[int] = set()  # left out of what the page has read
         self.use_followers = CHANGED_COOKIE not in request.cookies
         self.now = datetime.now(UTC)
         self.zone: tzinfo = UTC
@@ -50,7 +52,7 @@ class View:
 
     def number(self, key: str) -> int:
         text = self.query(key) or "0"
-        if not text.isdecimal() or len(text) > 18:
+        if not text.isdecimal() or len(text) > 19 or int(text) >= 2**63:
             raise InvalidArgument(f"{key}: expected a whole number")
         return int(text)
 
@@ -83,7 +85,8 @@ class View:
             raise NotAllowed(self.caller.missing(Role(role), namespace_of(name)).message)
 
     async def call(self, request: Message) -> Any:
-        return await sessions.call(self.request, request, within=READ_S)
+        with partial.collecting(self.missing_shards):
+            return await sessions.call(self.request, request, within=READ_S)
 
     async def get(self, request: Any) -> Any:
         """Reads from the leader, which alone knows why runs wait."""

@@ -1,0 +1,84 @@
+"""Writes that every shard applies: sweeps by filter, DrainWorker and RemoveHost."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import worker_pb2
+from tocsin_node.admission import RequestError
+from tocsin_node.core.sharding import HOME
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.methods import Method
+from tocsin_node.shards.node import ShardNode
+from tocsin_node.shards.spanning import parts, totals
+from tocsin_node.shards.spanning.batches import interrupted
+from tocsin_node.shards.spanning.span import Span, Spans
+
+
+async def sweep(spans: Spans, method: Method, request: Any, context: CallContext) -> Message:
+    """Changes nothing if a shard is already known to be unavailable."""
+    is_begun = False
+
+    async def merge(span: Span, request: Any) -> Message:
+        nonlocal is_begun
+        await span.each(span.shards, span.probe)
+        is_begun = True
+        return totals.swept([reply.response for reply in (await span.ask_all(request)).values()])
+
+    try:
+        return await spans.run(method, request, context, merge, partial=False)
+    except RequestError as error:
+        raise (interrupted(error, request) if is_begun else error) from None
+
+
+async def drain_worker(
+    node: ShardNode, method: Method, request: worker_pb2.DrainWorkerRequest, context: CallContext
+) -> Message:
+    """A process that confirms to one shard drains on all of them."""
+    answers = await _ask_each(node, method, request, context)
+    failures = [each for each in answers if isinstance(each, RequestError)]
+    responses = [
+        worker_pb2.DrainWorkerResponse.FromString(a) for a in answers if isinstance(a, bytes)
+    ]
+    # Every process connects to home, so the other shards cannot know of further ones.
+    is_complete = isinstance(answers[HOME], bytes) or bool(responses and request.instance_id)
+    for error in () if is_complete else failures:
+        if error.reason != "WORKER_NOT_FOUND":
+            raise error
+    if not responses:
+        raise failures[0]
+    rows = (row for response in responses for row in response.workers)
+    processes = totals.grouped(rows, lambda row: row.instance_id)
+    return worker_pb2.DrainWorkerResponse(workers=map(totals.worker, processes))
+
+
+async def remove_host(
+    node: ShardNode, method: Method, request: worker_pb2.RemoveHostRequest, context: CallContext
+) -> Message:
+    """Each shard has its own roster."""
+    span = Span(node, method, context, None)
+    await span.each(span.shards, span.probe)
+    answers = await _ask_each(node, method, request, context)
+    failures = [each for each in answers if isinstance(each, RequestError)]
+    is_removed = len(failures) < len(answers)
+    for error in failures:
+        if error.reason != "HOST_NOT_FOUND":
+            raise interrupted(error, request) if is_removed else error
+    if not is_removed:
+        raise failures[0]
+    return worker_pb2.RemoveHostResponse()
+
+
+async def _ask_each(
+    node: ShardNode, method: Method, request: Message, context: CallContext
+) -> list[bytes | RequestError]:
+    async def ask(shard: int) -> bytes | RequestError:
+        try:
+            return await node.routing.ask(shard, method, request, context)
+        except RequestError as error:
+            return error
+
+    return await asyncio.gather(*map(ask, parts.active_shards(node.replica.state)))

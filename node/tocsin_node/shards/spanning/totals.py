@@ -1,0 +1,189 @@
+"""Adds up what several shards report about the same thing. Each list is in shard order."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import chain, islice
+from operator import add
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from tocsin.v1 import job_pb2, overview_pb2, queue_pb2, run_pb2, usage_pb2, worker_pb2
+from tocsin_node.planning.forecast import MINUTE_MS
+from tocsin_node.service._convert import put_time
+from tocsin_node.service.overview import _forecast, _summary
+from tocsin_node.service.runs import JOBS_TOLD_MAX
+from tocsin_node.service.stalls import kinds, survey
+
+_M = TypeVar("_M", bound=Message)
+_Overview = overview_pb2.GetOverviewResponse
+_Forecast = overview_pb2.GetForecastResponse
+_FIXES = {each.name: each.fix for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
+
+
+def queue(rows: list[queue_pb2.Queue]) -> queue_pb2.Queue:
+    """Home has the settings. A worker is connected to several shards, but counts once."""
+    merged = _summed(rows, "held_run_count", "waiting_run_count")
+    merged.worker_count = max(row.worker_count for row in rows)
+    return merged
+
+
+def one_queue(responses: list[queue_pb2.GetQueueResponse]) -> Message:
+    return queue_pb2.GetQueueResponse(queue=queue([each.queue for each in responses]))
+
+
+def demand(rows: list[usage_pb2.QueueDemand]) -> usage_pb2.QueueDemand:
+    """The peak is an upper bound, since the shards' busiest minutes may differ."""
+    return _summed(rows, "ready_count", "running_count", "upcoming_count", "upcoming_peak_count")
+
+
+def worker(rows: list[worker_pb2.Worker]) -> worker_pb2.Worker:
+    """A process is lost only if no shard is connected to it."""
+    merged = _summed(
+        sorted(rows, key=lambda row: (row.lost, -_ms(row.last_heartbeat_time))), "busy"
+    )
+    merged.draining = any(row.draining for row in rows)
+    return merged
+
+
+def host(rows: list[worker_pb2.Host]) -> worker_pb2.Host:
+    merged = _summed(sorted(rows, key=lambda row: (not row.connected, -_ms(row.absent_since_time))))
+    merged.join_time.FromMilliseconds(min(_ms(row.join_time) for row in rows))
+    return merged
+
+
+def swept(responses: list[Any]) -> Message:
+    """CancelRuns or RetryRuns with a filter."""
+    merged: run_pb2.CancelRunsResponse = _summed(responses, "matched_count", "changed_count")
+    merged.in_progress = any(each.in_progress for each in responses)
+    jobs = sorted(_all(responses, "matched_jobs"), key=lambda job: (-job.run_count, job.job))
+    _set(merged.matched_jobs, jobs, JOBS_TOLD_MAX)
+    return merged
+
+
+def stalls(responses: list[job_pb2.ListStallsResponse]) -> Message:
+    merged = job_pb2.ListStallsResponse()
+    if not set_scan_time(merged, responses):
+        return merged
+    merged.job_count = sum(each.job_count for each in responses)
+    alike = grouped(_all(responses, "groups"), lambda each: (each.stall.kind, each.stall.message))
+    groups = sorted(map(_stall_group, alike), key=survey.order)
+    _set(merged.groups, groups, survey.GROUPS_SHOWN)
+    return merged
+
+
+def _stall_group(groups: list[survey.Group]) -> survey.Group:
+    groups = sorted(groups, key=lambda group: not group.job_count)
+    merged, causes = _summed(groups, "job_count"), [group.stall for group in groups]
+    stall = merged.stall
+    stall.run_count = sum(cause.run_count for cause in causes)
+    _set(merged.jobs, sorted(_all(groups, "jobs")), kinds.EXAMPLES)
+    _set(stall.runs, _all(causes, "runs"), kinds.EXAMPLES)
+    if times := [_ms(cause.since_time) for cause in causes if cause.HasField("since_time")]:
+        stall.since_time.FromMilliseconds(min(times))
+    fix = _FIXES.get(stall.kind, "")
+    if merged.job_count > 1 and "{job}" in fix:
+        stall.fix = fix.format(subject=stall.subject, job="JOB")
+    return merged
+
+
+def overview(responses: list[_Overview]) -> Message:
+    merged = _Overview()
+    if not set_scan_time(merged, responses):
+        return merged
+    for field in merged.DESCRIPTOR.fields_by_name:
+        if field.endswith("_count"):
+            setattr(merged, field, sum(getattr(each, field) for each in responses))
+    for field in "namespace_jobs", "queue_jobs", "queue_waiting":
+        counts = sum((Counter(dict(getattr(each, field))) for each in responses), Counter[str]())
+        getattr(merged, field).update(dict(counts.most_common(_summary.NAMES_MAX)))
+    failures = []
+    for alike in grouped(_all(responses, "failures"), _failure_key):
+        failures.append(_summed(alike, "job_count"))
+        _set(failures[-1].runs, _all(alike, "runs"), _summary.EXAMPLES)
+    failures.sort(key=lambda group: -group.job_count)
+    _set(merged.failures, failures, _summary.GROUPS_SHOWN)
+    late = sorted(_all(responses, "late_runs"), key=lambda run: _ms(run.due_time))
+    _set(merged.late_runs, late, _summary.EXAMPLES)
+    _set(merged.alert_jobs, sorted(_all(responses, "alert_jobs")), _summary.EXAMPLES)
+    hours = sorted(_all(responses, "hours"), key=lambda hour: hour.start_time.seconds)
+    by_hour = grouped(hours, lambda hour: hour.start_time.seconds)
+    merged.hours.extend(map(_hour, by_hour[-_summary.HOURS :]))
+    return merged
+
+
+def _failure_key(group: _Overview.FailureGroup) -> tuple[str, str]:
+    return _summary.failure_key(group.error_kind, group.error_message)
+
+
+def _hour(hours: list[_Overview.Hour]) -> _Overview.Hour:
+    merged = _summed(hours, "succeeded_count", "failed_count", "cancelled_count", "started_count")
+    total_ms = sum(_ms(hour.mean_lateness) * hour.started_count for hour in hours)
+    merged.mean_lateness.FromMilliseconds(total_ms // max(1, merged.started_count))
+    merged.max_lateness.FromMilliseconds(max(_ms(hour.max_lateness) for hour in hours))
+    return merged
+
+
+def forecast(responses: list[_Forecast]) -> Message:
+    """Scans may start in different minutes. The result starts with the latest of them."""
+    merged, minutes = _Forecast(), _forecast.MINUTES
+    if not set_scan_time(merged, responses):
+        return merged
+    start_ms = max(_ms(each.start_time) for each in responses)
+    put_time(merged.start_time, start_ms)
+    total = [0] * minutes
+    queues: defaultdict[str, list[int]] = defaultdict(lambda: [0] * minutes)
+    for each in responses:
+        past = min(minutes, (start_ms - _ms(each.start_time)) // MINUTE_MS)
+        loads = [(total, each.counts), *((queues[load.queue], load.counts) for load in each.queues)]
+        for sums, counts in loads:
+            sums[: minutes - past] = map(add, sums, counts[past:])
+    merged.counts.extend(total)
+    for name in sorted(queues, key=lambda name: -sum(queues[name]))[: _forecast.QUEUES_SHOWN]:
+        merged.queues.add(queue=name, counts=queues[name])
+    peaks = sorted(_all(responses, "peaks"), key=lambda peak: peak.count)
+    jobs = {_ms(peak.time): peak.job for peak in peaks}
+    for minute in sorted(range(minutes), key=lambda at: -total[at])[: _forecast.PEAKS_SHOWN]:
+        if total[minute]:
+            time_ms = start_ms + minute * MINUTE_MS
+            put_time(merged.peaks.add(count=total[minute], job=jobs.get(time_ms)).time, time_ms)
+    return merged
+
+
+def set_scan_time(merged: Any, responses: Sequence[Any]) -> bool:
+    """Sets the oldest one. Returns False instead if a shard's first scan is still running."""
+    if not all(each.HasField("scan_time") for each in responses):
+        return False
+    put_time(merged.scan_time, min(_ms(each.scan_time) for each in responses))
+    return True
+
+
+def grouped(rows: Iterable[_M], key: Callable[[_M], Hashable]) -> list[list[_M]]:
+    groups: defaultdict[Hashable, list[_M]] = defaultdict(list)
+    for row in rows:
+        groups[key(row)].append(row)
+    return list(groups.values())
+
+
+def _summed(rows: Sequence[_M], *fields: str) -> _M:
+    """A copy of the first row, with the sums of these fields."""
+    merged = type(rows[0])()
+    merged.CopyFrom(rows[0])
+    for field in fields:
+        setattr(merged, field, sum(getattr(row, field) for row in rows))
+    return merged
+
+
+def _all(messages: Iterable[Message], field: str) -> list[Any]:
+    return list(chain.from_iterable(getattr(message, field) for message in messages))
+
+
+def _set(field: Any, items: Iterable[Any], most: int) -> None:
+    del field[:]
+    field.extend(islice(items, most))
+
+
+def _ms(value: Any) -> int:
+    return int(value.ToMilliseconds())
