@@ -60,6 +60,7 @@ class End:
         self.incarnation = changes.pop("incarnation", Incarnation(f"folder-{node_id}", 1, "s"))
         files: TlsFiles | None = changes.pop("tls", None)
         cluster_id = changes.pop("cluster_id", "c1")
+        shard_id = changes.pop("shard_id", 0)
         silence_s = changes.pop("silence_s", 4.0)
         dials_all = changes.pop("dials_all", False)
         assert not changes
@@ -67,7 +68,7 @@ class End:
         nodes = Members.from_addresses(node_id, peers)
         self.address = peers[node_id]
         self.transport = Transport(
-            identity=Identity(NodeName(cluster_id, node_id), self.incarnation),
+            identity=Identity(NodeName(cluster_id, node_id), self.incarnation, shard_id=shard_id),
             members=nodes,
             memory=self.memory,
             poller=self.poller,
@@ -420,6 +421,16 @@ async def test_a_node_of_another_cluster_is_refused_by_both(new_end, caplog):
     assert "another cluster" in two.transport.mismatches["n1"]
     [line] = [line for line in caplog.messages if "n2 is refused by n1 at " in line]
     assert "WRONG_CLUSTER: 'c2', ours is 'c1'" in line
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [(0, 1), (1, 0), (1, 2)])
+async def test_a_process_of_another_shard_is_refused(new_end, caplog, ours, theirs):
+    one = new_end("n1", shard_id=ours)
+    two = new_end("n2", shard_id=theirs)
+    await new_end.until(
+        lambda: one.refused(Refusal.WRONG_SHARD) and two.refused(Refusal.REFUSED_US)
+    )
+    assert f"shard {theirs}, ours is {ours}" in lines(caplog, Refusal.WRONG_SHARD)[0]
 
 
 async def test_a_node_that_nobody_knows_is_refused(new_end, caplog):

@@ -27,8 +27,8 @@ class ShardedCluster(Cluster):
         nodes = load(self.scratch.config).nodes
         return free_offset(address for node in nodes for address in node.advertised.values())
 
-    async def add_shard(self, client: AsyncClient) -> int:
-        """Adds an active shard and returns its id. The first one restarts every node in turn."""
+    async def until_whole(self, client: AsyncClient) -> None:
+        """Waits until every member is up, and votes in every shard."""
 
         async def is_whole() -> bool:
             with contextlib.suppress(ApiError):
@@ -37,6 +37,10 @@ class ShardedCluster(Cluster):
             return False
 
         await self.until("every member is up", is_whole)
+
+    async def add_shard(self, client: AsyncClient) -> int:
+        """Adds an active shard and returns its id. The first one restarts every node in turn."""
+        await self.until_whole(client)
         shard = await client.add_shard(port_offset=self.free_offset())
         logs = (f"{name}:\n{self.scratch.tail(name, 30)}" for name in self.scratch.processes)
         assert shard.state is ShardState.ACTIVE, "\n".join([shard.error, *logs])

@@ -12,8 +12,9 @@ import click
 from tocsin.cli._files import BadInput
 from tocsin.cli._health import ask_nodes
 from tocsin.cli._options import Settings
+from tocsin.client import Client
 from tocsin.diagnostics import NodeDiagnostics
-from tocsin.errors import FailedPrecondition, Unavailable
+from tocsin.errors import ApiError, FailedPrecondition, Unavailable
 from tocsin_node.security import provision
 from tocsin_node.security.rotation import NotLoaded, Rotation
 
@@ -61,11 +62,14 @@ def run_step(settings: Settings, folder: Path, step: str, days: int) -> None:
 
 
 def _members(settings: Settings) -> list[NodeDiagnostics]:
-    found = {}
+    """The reports of every process of every member."""
+    found, others = {}, []
+    shards = _other_shards(settings)
     for node in ask_nodes(settings):
         with node.client(settings) as client:
             try:
                 report = client.node_diagnostics(node.api_address)
+                others += [_report(client, node.api_address, report.node_id, s) for s in shards]
             except Unavailable as error:
                 raise Unavailable(
                     f"cannot check member {node.id}: {error.message}",
@@ -80,4 +84,22 @@ def _members(settings: Settings) -> list[NodeDiagnostics]:
             f"no endpoint reached member {', '.join(missing)}",
             hint="pass one node's address with -e, so that all members are looked up",
         )
-    return list(found.values())
+    return [*found.values(), *others]
+
+
+def _other_shards(settings: Settings) -> list[int]:
+    with settings.client() as client:
+        try:
+            return [shard.id for shard in client.list_shards() if shard.id]
+        except ApiError as error:
+            if type(error) is ApiError and not error.reason:  # a release without shards
+                return []
+            raise
+
+
+def _report(client: Client, address: str, node_id: str, shard_id: int) -> NodeDiagnostics:
+    with client._pinned(shard_id):
+        report = client.node_diagnostics(address)
+    if report.node_id != node_id:  # The call was passed on to a process that answers.
+        raise Unavailable(f"its process of shard {shard_id} does not answer")
+    return report

@@ -130,7 +130,9 @@ class Rotation:
                     f"{member.node_id}.crt there from its host"
                 )
         if behind := [member.node_id for member in members if not condition(member)]:
-            raise NotLoaded("; ".join(f"node {node_id} {problem}" for node_id in behind))
+            raise NotLoaded(
+                "; ".join(f"node {node_id} {problem}" for node_id in dict.fromkeys(behind))
+            )
 
     def _updates(self, bundle: bytes) -> dict[Path, bytes]:
         # The folder's own bundle comes first, so that a repeated step uses the same certificate.

@@ -32,11 +32,11 @@ ALLOWED = {
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
         (*TEAM, "monitor"): "ListUsage ListStalls",
-        ("monitor",): "GetTzdata ListMembers GetDiagnostics",
+        ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             RemoveHost TrustClock PreviewTzdata ApplyTzdata PlanAccess
-            ListAccessEvents AddMember RemoveMember ListSessions EndSessions""",
+            ListAccessEvents AddMember RemoveMember ListSessions EndSessions AddShard RemoveShard""",
     }.items()
     for method in methods.split()
 }

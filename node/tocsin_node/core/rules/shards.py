@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import AddShard, FoundShard, SetShards, SetShardState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import anchors
+from tocsin_node.core.rules import anchors, exclusive
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.core.store.state import State
 
@@ -39,9 +39,21 @@ def set_shard_state(state: State, command: SetShardState) -> Result:
         return Rejected(Reason.SHARD_NOT_FOUND, f"there is no shard {command.id}")
     if _ORDER.index(command.state) < _ORDER.index(shard.state):
         return Rejected(Reason.SHARD_REFUSED, f"shard {shard.id} is already {shard.state}")
+    is_removal = command.state is ShardState.REMOVED and shard.state is not command.state
+    if is_removal and (refused := exclusive.refusal(state) or _not_empty(state, shard.id)):
+        return refused
     changed = replace(shard, state=command.state)
     state.sharding.put(changed)
     return Applied(changed, repeated=changed == shard)
+
+
+def _not_empty(state: State, shard_id: int) -> Rejected | None:
+    names = [each.namespace for each in state.sharding.directory.values() if each.shard == shard_id]
+    if not names:
+        return None
+    owned = f"{len(names)} namespaces, such as" if len(names) > 1 else "the namespace"
+    remedy = f"first run tocsin shard balance --empty {shard_id}"
+    return Rejected(Reason.SHARD_REFUSED, f"shard {shard_id} owns {owned} {min(names)}; {remedy}")
 
 
 def found_shard(state: State, command: FoundShard) -> Result:
