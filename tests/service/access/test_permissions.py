@@ -36,7 +36,8 @@ ALLOWED = {
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             RemoveHost TrustClock PreviewTzdata ApplyTzdata PlanAccess
-            ListAccessEvents AddMember RemoveMember ListSessions EndSessions AddShard RemoveShard""",
+            ListAccessEvents AddMember RemoveMember ListSessions EndSessions
+            AddShard RemoveShard""",
     }.items()
     for method in methods.split()
 }
