@@ -9,9 +9,17 @@ from tests.support.shards import sharded
 from tocsin import Job, Queue
 from tocsin.errors import FailedPrecondition
 from tocsin_node.admission import RequestError
-from tocsin_node.core.command import AdoptNamespace, CloseQueue, UseSchema
-from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.command import (
+    AdoptNamespace,
+    CloseQueue,
+    CreateJob,
+    Plan,
+    RequestKey,
+    UseSchema,
+)
+from tocsin_node.core.model import EventKind, JobSpec, Notify, ScopeKind
 from tocsin_node.core.sharding import Anchor, Ownership, Phase
+from tocsin_node.leader import alarm_events
 from tocsin_node.shards import queues
 
 Q = ScopeKind.QUEUE, "q"
@@ -180,3 +188,16 @@ async def test_listeners_see_the_index_with_the_offset(cluster, clients):
     await cluster.stop_shard(1)
     await cluster.start_shard(1)
     assert (await cluster.state(1)).jobs["a/job"].version == created.etag
+
+
+async def test_a_subscription_hears_the_alarms_of_other_shards(cluster, monkeypatch):
+    monkeypatch.setattr(alarm_events, "LASTS_MS", 0)
+    monkeypatch.setattr(alarm_events, "LOOK_MS", 20)
+    (await cluster.leader(2)).group.replica.alarms.add("test", lambda: ["it is on fire"])
+    spec = JobSpec("h", notify=Notify((EventKind.ALARM_RAISED,)))
+    await cluster.execute(
+        1, CreateJob(RequestKey("", b""), "a/alarms", spec, (), Plan(0, None, None))
+    )
+    state = await cluster.state(1)
+    await until(lambda: "test" in state.alarms)
+    assert "shard 2: it is on fire" in [run.event.error_message for run in state.runs.values()]

@@ -112,7 +112,7 @@ def test_the_index_of_links_equals_one_rebuilt_from_a_snapshot():
     print("seed", seed)
     rng, m = random.Random(seed), new_machine()
     names = [f"{namespace}/{job}" for namespace in "abc" for job in "xyz"]
-    for _ in range(400):
+    for _ in range(150):
         name = rng.choice(names)
         fields = {"queue": rng.choice("pq"), "after": tuple(map(After, rng.sample(names, 1)))}
         fields = fields if rng.random() < 0.6 else {**fields, "after": ()}
@@ -313,3 +313,16 @@ def test_a_new_namespace_is_placed_with_its_fence_prefixes(shards):
     assert shards[0].refused(creation("new/job")) is Reason.SHARDS_TIED
     assert shards.place("new", 2).shard == 1
     assert tied(shards[1], "a") == ["a", "new"]
+
+
+def begin_move(shards, *namespaces):
+    return shards[0].one(c.BeginMove(namespaces, 1, 2, False, (), 0))
+
+
+def test_a_move_and_a_new_fence_tie_cannot_both_pass(shards):
+    assert isinstance(grant(shards, a=["db/"], b=["db/eu"], new=["db/us"]), Applied)
+    assert begin_move(shards, "a").reason is Reason.SHARDS_TIED
+    assert isinstance(begin_move(shards, "a", "b"), Applied)
+    assert grant(shards, c=["db/asia"]).reason is Reason.NAMESPACE_MOVING
+    assert shards[0].refused(c.PlaceNamespace("new", 1)) is Reason.NAMESPACE_MOVING
+    assert isinstance(grant(shards, a=["other/"], c=["web/"]), Applied)

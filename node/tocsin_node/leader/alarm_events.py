@@ -39,26 +39,37 @@ class AlarmEvents(LeaderLoop):
             self._since.clear()
             await self._wake.wait(None)
             return
-        active, now_ms = self._active(), self._replica.clock.now_ms()
+        active, now_ms = await self._active(), self._replica.clock.now_ms()
         self._since = {
             kind: self._since.get(kind, now_ms)
             for kind in sorted({*active, *state.alarms})
             if len(active.get(kind, ())) != _count(self._replica, kind)
         }
         for kind, since_ms in list(self._since.items()):
-            if now_ms - since_ms >= LASTS_MS:
+            # A subscription whose namespace is moving would miss the event.
+            is_halted = any(map(state.moves.halts, state.subscriptions.get(ALARM_WATCHERS, ())))
+            if now_ms - since_ms >= LASTS_MS and not is_halted:
                 texts = active.get(kind, [])
                 report = ReportAlarms(kind, len(texts), "\n".join(texts)[:TEXT_CHARS_MAX])
                 await self._replica.execute(report, reserved=True)
                 del self._since[kind]
         await self._wake.wait(LOOK_MS)
 
-    def _active(self) -> dict[str, list[str]]:
-        peers = self._replica.engine.peer_status()
-        down = [
-            f"node {peer.id} is not connected to the leader" for peer in peers if not peer.reachable
-        ]
-        return self._replica.alarms.by_kind(leads=True) | {"nodes": down}
+    async def _active(self) -> dict[str, list[str]]:
+        active, ask = leader_alarms(self._replica), self._replica.alarms.of_other_shards
+        if ask is not None and self._replica.state.sharding.is_sharded:
+            for kind, text in await ask():
+                active.setdefault(kind, []).append(text)
+        return active
+
+
+def leader_alarms(replica: Replica) -> dict[str, list[str]]:
+    """The alarms of one shard's leader, by kind."""
+    peers = replica.engine.peer_status()
+    down = [
+        f"node {peer.id} is not connected to the leader" for peer in peers if not peer.reachable
+    ]
+    return replica.alarms.by_kind(leads=True) | {"nodes": down}
 
 
 def _count(replica: Replica, kind: str) -> int:

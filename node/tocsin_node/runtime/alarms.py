@@ -6,7 +6,7 @@ Alarms are computed on demand, so each one clears as soon as its cause is gone.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 AlarmSource = Callable[[], Iterable[str]]
 
@@ -16,6 +16,8 @@ class Alarms:
 
     def __init__(self) -> None:
         self._sources: dict[str, tuple[AlarmSource, bool]] = {}
+        # Returns the kind and text of each; only subscriptions to alarms need them.
+        self.of_other_shards: Callable[[], Awaitable[list[tuple[str, str]]]] | None = None
 
     def add(self, kind: str, source: AlarmSource, *, leader_only: bool = False) -> None:
         """Sets the source of one kind of alarm, replacing any earlier one.

@@ -6,6 +6,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, decode
 from tocsin_node.core.result import Rejected
 from tocsin_node.group import RaftGroup
+from tocsin_node.shards.alarms import ShardAlarms
 from tocsin_node.shards.backup.online import OnlineBackup
 from tocsin_node.shards.clocks import Clocks
 from tocsin_node.shards.copies.wiring import Copies
@@ -13,7 +14,7 @@ from tocsin_node.shards.host_status import HostStatus
 from tocsin_node.shards.lifecycle import Lifecycle
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
-from tocsin_node.shards.queues import SharedQueues
+from tocsin_node.shards.queues import SharedQueues, add_totals
 from tocsin_node.shards.routing import Routing
 from tocsin_node.shards.service import ShardService
 
@@ -38,6 +39,8 @@ class ShardNode:
         backup = OnlineBackup(self.replica, peers, procedures, self.routing.ask_stream)
         self.routing.spanning["ClusterService/StreamSnapshot"] = backup.stream
         self.queues = SharedQueues(group, peers, procedures, self.copies)
+        add_totals(self.routing)
+        ShardAlarms(self.replica, peers, procedures)
         self.lifecycle = Lifecycle(self)
 
     async def _execute(self, encoded: bytes) -> Executed:

@@ -9,9 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable
+from typing import Any, cast
 
 import msgspec
+from google.protobuf.message import Message
 
+from tocsin.v1 import queue_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import CloseQueue, OpenQueue
 from tocsin_node.core.model import namespace_of
@@ -22,12 +25,22 @@ from tocsin_node.group import RaftGroup
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.service import status
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.procedures import Peers, Procedure, Procedures
+from tocsin_node.shards.routing import Routing
 
 WAIT_S_MAX = 5.0  # for the other shards, in each step
 RECHECK_MS = 2_000
 NAMED_MAX = 5  # users in an error message
+
+_GET_QUEUE = METHODS[f"{PATH_PREFIX}QueueService/GetQueue"]
+_RESPONSES: dict[str, type[Message]] = {
+    "QueueService/UpdateQueue": queue_pb2.UpdateQueueResponse,
+    "QueueService/PauseQueue": queue_pb2.PauseQueueResponse,
+    "QueueService/ResumeQueue": queue_pb2.ResumeQueueResponse,
+}
 
 
 class Users(msgspec.Struct, frozen=True):
@@ -173,6 +186,24 @@ class SharedQueues:
             max((each.epoch for each in records if each.phase is Phase.RELEASED), default=0),
             any(each.phase in (Phase.SEALED, Phase.RECEIVING) for each in records),
         )
+
+
+def add_totals(routing: Routing) -> None:
+    """Gives the answers of changes to a queue the run counts of all shards."""
+
+    async def change(method: Method, request: Any, context: CallContext) -> Message:
+        answer = await routing.ask(HOME, method, request, context)
+        response: Any = _RESPONSES[method.name].FromString(answer)
+        queue, read = response.queue, routing.spanning.get(_GET_QUEUE.name)
+        if read is not None and not getattr(request, "validate_only", False):
+            with contextlib.suppress(RequestError):  # the change itself has succeeded
+                asked = queue_pb2.GetQueueRequest(kind=queue.kind, name=queue.name)
+                total = (await read(_GET_QUEUE, asked, context)).queue
+                for count in "held_run_count", "waiting_run_count", "worker_count":
+                    setattr(queue, count, getattr(total, count))
+        return cast(Message, response)
+
+    routing.spanning |= dict.fromkeys(_RESPONSES, change)
 
 
 def _releases(survey: dict[int, Users]) -> dict[int, int]:

@@ -8,7 +8,7 @@ with, or else at home.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from tocsin_node.core.access import NamespacePolicy
@@ -114,6 +114,8 @@ def _has_data(state: State, namespace: str) -> bool:
         or namespace in state.usage.calendars
         or (ScopeKind.NAMESPACE, namespace) in state.gates
         or namespace in state.requests.owners
+        or namespace in state.requests.floors
+        or namespace in state.retention.evicted
     ):
         return True
     if state.access.enabled:
@@ -146,4 +148,16 @@ def grant_refusal(state: State, policies: Iterable[NamespacePolicy]) -> Rejected
 
 def is_moving(state: State, namespace: str) -> bool:
     """At home, whether a move of the namespace has begun and not ended."""
-    return ownership.refusal(state, namespace, even_if_quiet=True) == ownership.moving(namespace)
+    move = state.moves.unfinished()
+    return move is not None and namespace in move.namespaces
+
+
+def left_behind(state: State, namespaces: Collection[str], source: int) -> str | None:
+    """At home, a namespace that a fence prefix ties to these and that is not among them.
+
+    The source of a move checks this too, but its copy of the policies may be old.
+    """
+    grouped = groups(overlaps(state.access.namespaces.values()))
+    tied = sorted({other for name in namespaces for other in grouped.get(name, ())})
+    outside = (name for name in tied if name not in namespaces)
+    return next((name for name in outside if located(state, name) == source), None)

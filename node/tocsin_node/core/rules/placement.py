@@ -34,8 +34,6 @@ def place_namespace(state: State, command: PlaceNamespace) -> Result:
         return Applied(known, repeated=True)
     if (refused := exclusive.placement_refusal(state)) is not None:
         return refused
-    if fence_ties.is_moving(state, namespace):
-        return ownership.moving(namespace)
     shard = fence_ties.located(state, namespace)
     if shard is None:
         shard = _choose(state, command)
