@@ -78,6 +78,7 @@ async def test_a_pause_names_the_shard_that_it_could_not_reach(cluster, clients,
     with monkeypatch.context() as patched:
         patched.setattr(queues, "WAIT_S_MAX", 0.2)
         message = await refused(home.pause_queue("q"), "SHARDS_BEHIND")
+        await refused(home.delete_queue("other"), "SHARDS_BEHIND")
     assert "2 ha" in message
     one = await cluster.state(1)
     await until(lambda: Q in one.gates and one.gates[Q].paused)
@@ -87,19 +88,6 @@ async def test_a_pause_names_the_shard_that_it_could_not_reach(cluster, clients,
     await home.pause_queue("q")
 
 
-async def test_a_queue_that_two_shards_use_cannot_get_a_limit(cluster, clients):
-    home, one, two = clients
-    await one.create_job(job("a/job"))
-    await two.create_job(job("x/job"))
-    for validate_only in True, False:
-        message = await refused(home.set_queue(LIMITED, validate_only=validate_only), "SHARDS_TIED")
-        assert "`tocsin shard move x --to 1`" in message
-    assert await gates(cluster) == [None] * 3
-    await two.delete_job("x/job")
-    await home.set_queue(LIMITED)
-    assert "move x --to 1" in await refused(two.create_job(job("x/job")), "SHARDS_TIED")
-
-
 async def test_an_unused_limit_goes_to_the_shard_that_asks_first(clients):
     home, one, two = clients
     await home.set_queue(LIMITED)
@@ -107,8 +95,7 @@ async def test_an_unused_limit_goes_to_the_shard_that_asks_first(clients):
     await two.create_job(job("x/job"))
     await refused(one.create_job(job("a/job")), "SHARDS_TIED")
     await two.delete_job("x/job")
-    with one._pinned(1):
-        await one.apply_jobs([job("a/job")])
+    await one.apply_jobs([job("a/job")])
     assert (await one.get_job("a/job")).queue == "q"
 
 
@@ -149,20 +136,45 @@ async def test_two_shards_cannot_both_claim_a_limit(clients):
     assert sorted(getattr(each, "reason", "") for each in results) == ["", "SHARDS_TIED"]
 
 
-@pytest.mark.parametrize("phase", [Phase.SEALED, Phase.RECEIVING, Phase.RELEASED])
-async def test_no_anchor_is_chosen_while_a_namespace_changes_shards(cluster, monkeypatch, phase):
-    shared = (await cluster.leader()).shards.queues
-    survey = shared._survey
+async def test_no_limit_is_set_while_a_namespace_changes_shards(cluster, clients, monkeypatch):
+    await clients[1].create_job(job("a/job"))
+    shared, sharding = (await cluster.leader()).shards.queues, (await cluster.state(1)).sharding
+    survey, changes = shared._survey, []
 
     async def then_moving(queue, timeout_s):
         found = await survey(queue, timeout_s)
-        (await cluster.state(1)).sharding.put(Ownership("a", 1_000, phase, 2))
+        sharding.put(changes.pop(0) if changes else idle)
         return found
 
     monkeypatch.setattr(shared, "_survey", then_moving)
-    with pytest.raises(RequestError, match="is moving"):
-        async with shared.limiting("q", 20):
-            pass
+    idle = Ownership("m", 1_000, Phase.ACTIVE)
+    for phase in Phase.SEALED, Phase.RECEIVING, Phase.RELEASED:
+        for surveys_before in 0, 1:
+            changes[:] = [*[idle] * surveys_before, Ownership("m", 1_000, phase, 2)]
+            with pytest.raises(RequestError, match="is moving"):
+                async with shared.limiting("q", 20):
+                    pass
+
+
+async def test_the_named_move_allows_the_limit_which_then_follows_its_users(cluster, clients):
+    home = clients[0]
+    for name in "a/job", "x/job":
+        await home.create_job(job(name))
+        await home.trigger(name)
+    for validate_only in True, False:
+        message = await refused(home.set_queue(LIMITED, validate_only=validate_only), "SHARDS_TIED")
+        assert "`tocsin shard move x --to 1`" in message
+    assert await gates(cluster) == [None] * 3
+    await home.wait_for_move(await home.move_namespaces(["x"], to=1))
+    assert (await home.set_queue(LIMITED)).waiting_run_count == 2
+    move = await home.wait_for_move(await home.move_namespaces(["x"], to=2))
+    assert sorted(move.namespaces) == ["a", "x"]
+    await home.create_job(job("new/job"))
+    assert "new/job" in (await cluster.state(2)).jobs
+    await cluster.place("b", 1)
+    assert "move b --to 2" in await refused(home.create_job(job("b/job")), "SHARDS_TIED")
+    assert (await home.pause_queue("a", kind="namespace")).waiting_run_count == 1
+    assert (await cluster.state(2)).gates[ScopeKind.NAMESPACE, "a"].paused
 
 
 async def test_a_new_leader_opens_a_queue_that_was_left_closed(cluster, clients):

@@ -321,7 +321,7 @@ def begin_move(shards, *namespaces):
 
 def test_a_move_and_a_new_fence_tie_cannot_both_pass(shards):
     assert isinstance(grant(shards, a=["db/"], b=["db/eu"], new=["db/us"]), Applied)
-    assert begin_move(shards, "a").reason is Reason.SHARDS_TIED
+    assert begin_move(shards, "a").reason is Reason.STALE_PLAN
     assert isinstance(begin_move(shards, "a", "b"), Applied)
     assert grant(shards, c=["db/asia"]).reason is Reason.NAMESPACE_MOVING
     assert shards[0].refused(c.PlaceNamespace("new", 1)) is Reason.NAMESPACE_MOVING

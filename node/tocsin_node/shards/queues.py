@@ -152,18 +152,27 @@ class SharedQueues:
         _require_one_shard(queue, before, claim)  # a refusal need not close the queue
         closed_index = (await self._replica.execute(CloseQueue(queue), timeout=step_s)).value
         assert isinstance(closed_index, int)
-        if missing := await self._copies.behind(timeout_s=step_s):
-            message = f"shard {missing[0]} is unavailable, and may use queue {queue}"
-            raise RequestError("SHARD_UNAVAILABLE", message, detail={"shard": str(missing[0])})
-        after = await self._survey(queue, step_s)
-        # A namespace that changes its shard between two answers could be missing from both.
-        if any(each.is_moving for each in after.values()) or _releases(before) != _releases(after):
-            message = f"a namespace that may use queue {queue} is moving to another shard; retry"
-            raise RequestError("NAMESPACE_MOVING", message, detail={"queue": queue})
+        after = await self._survey_again(queue, before, step_s)
         _require_one_shard(queue, after, claim)
         users = [name for each in after.values() for name in each.first]
         anchor = min(users, default=claim.namespace if claim else "")
         await self._replica.execute(OpenQueue(queue, closed_index, anchor), timeout=step_s)
+        if users:
+            # Until its shard knows the anchor, it could stop using the queue and move away alone.
+            await self._survey_again(queue, before, step_s)
+
+    async def _survey_again(
+        self, queue: str, before: dict[int, Users], timeout_s: float
+    ) -> dict[int, Users]:
+        """The users once every shard has home's anchor. Raises if a move may have hidden one."""
+        if missing := await self._copies.behind(timeout_s=timeout_s):
+            message = f"shard {missing[0]} is unavailable, and may use queue {queue}"
+            raise RequestError("SHARD_UNAVAILABLE", message, detail={"shard": str(missing[0])})
+        found = await self._survey(queue, timeout_s)
+        if any(each.is_moving for each in found.values()) or _releases(before) != _releases(found):
+            message = f"a namespace that may use queue {queue} is moving to another shard; retry"
+            raise RequestError("NAMESPACE_MOVING", message, detail={"queue": queue})
+        return found
 
     async def _survey(self, queue: str, timeout_s: float) -> dict[int, Users]:
         shards = [shard.id for shard in self._replica.state.sharding.active()]

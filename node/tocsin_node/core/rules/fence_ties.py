@@ -8,7 +8,7 @@ with, or else at home.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from tocsin_node.core.access import NamespacePolicy
@@ -150,14 +150,3 @@ def is_moving(state: State, namespace: str) -> bool:
     """At home, whether a move of the namespace has begun and not ended."""
     move = state.moves.unfinished()
     return move is not None and namespace in move.namespaces
-
-
-def left_behind(state: State, namespaces: Collection[str], source: int) -> str | None:
-    """At home, a namespace that a fence prefix ties to these and that is not among them.
-
-    The source of a move checks this too, but its copy of the policies may be old.
-    """
-    grouped = groups(overlaps(state.access.namespaces.values()))
-    tied = sorted({other for name in namespaces for other in grouped.get(name, ())})
-    outside = (name for name in tied if name not in namespaces)
-    return next((name for name in outside if located(state, name) == source), None)
