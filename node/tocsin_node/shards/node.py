@@ -12,6 +12,7 @@ from tocsin_node.shards.clocks import Clocks
 from tocsin_node.shards.copies.wiring import Copies
 from tocsin_node.shards.host_status import HostStatus
 from tocsin_node.shards.lifecycle import Lifecycle
+from tocsin_node.shards.moving.parts import add_moves
 from tocsin_node.shards.old_workers import OldWorkers
 from tocsin_node.shards.procedures import EXECUTE, Executed, Peers, Procedures
 from tocsin_node.shards.queues import SharedQueues, add_totals
@@ -41,6 +42,7 @@ class ShardNode:
         self.queues = SharedQueues(group, peers, procedures, self.copies)
         add_totals(self.routing)
         ShardAlarms(self.replica, peers, procedures)
+        add_moves(group, peers, procedures, self.service)
         self.lifecycle = Lifecycle(self)
 
     async def _execute(self, encoded: bytes) -> Executed:
