@@ -480,7 +480,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a definition goes while a run has it",
-        run_store.drop_run,
+        run_store.remove_run,
         "release_version(state, run)",
         "state.versions.pop((run.job, run.version), None)",
     ),

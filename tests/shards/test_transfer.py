@@ -13,6 +13,7 @@ from tocsin_node.core import shares, transfer
 from tocsin_node.core.model import (
     ALARM_EVENTS,
     DEFAULT_EVENTS,
+    AttemptOutcome,
     ByteLimits,
     Dropped,
     FanOut,
@@ -341,6 +342,31 @@ def test_pieces_and_steps_are_bounded():
             assert abs(len(state.jobs) + len(state.runs) + len(state.requests) - count) <= 2_500
             edited += Changes(state, state.index, state.changed_runs, state.changed_jobs).edited
         assert sorted(edited) == sorted(target.jobs), "listeners hear of each job once"
+
+
+def test_arrived_outputs_are_evicted_oldest_first():
+    m, other = shard(), shard()
+    m.create(overlap=Overlap.ALLOW)
+    runs = [m.trigger().name for _ in range(3)]
+    for run in reversed(runs):
+        m.done(c.Complete(run, m.grant(run), AttemptOutcome.SUCCEEDED, b"1"))
+    other.state.usage.outputs.next_index = other.state.index = 100  # eviction has passed them
+    move(m, other)
+    m.done(c.SetByteLimits(ByteLimits(outputs=2)))
+    assert [m.state.runs[run].result for run in runs] == [b"1", b"1", b""]
+
+
+def test_eviction_waits_until_a_copy_is_installed(monkeypatch):
+    monkeypatch.setattr(installing, "STEP_ROWS", 1)
+    m, other = shard(), shard()
+    m.create()
+    for run in (m.trigger().name for _ in range(3)):
+        m.done(c.Complete(run, m.grant(run), AttemptOutcome.SUCCEEDED, b"1"))
+    other.limits(finished_runs=1)
+    other.done(c.SetByteLimits(ByteLimits(outputs=1)))
+    move(m, other)
+    m.apply()
+    assert (len(m.state.runs), m.state.usage.output_bytes) == (1, 1)
 
 
 def test_a_purge_raises_no_event_and_is_no_eviction():
