@@ -22,6 +22,7 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -136,9 +137,9 @@ class _Run:
         await server.start()
         tasks = _watch_process(server)
         if not config.shard_id:
-            host = server.shards.lifecycle.host
-            host.attach(rejoin=flag == "rejoin", restart=None if link else self._restart)
-            tasks.append(keep_running(host.follow, "following the list of shards"))
+            restart = None if link else self._restart
+            follow = partial(server.shards.lifecycle.run, rejoin=flag == "rejoin", restart=restart)
+            tasks.append(keep_running(follow, "following the list of shards"))
         serving_web = None
         if link is None:
             web = WebProcess(config, node_id, membership)

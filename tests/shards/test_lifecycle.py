@@ -61,6 +61,8 @@ async def test_founding_resumes_under_a_new_leader_and_ends_with_the_access_rule
         state = await cluster.state(1)
         assert (state.schema, state.access.enabled) == (c.SCHEMA, True)
         assert state.sharding.copied.revision
+        actions = [each.action async for each in client.access_log()]
+        assert actions.count("AddShard") == 1
 
         # A late request must not give a node that has lost its folder a vote.
         with pytest.raises(RequestError):

@@ -63,10 +63,9 @@ class Hosts:
     async def start(self, node_id, flag=None):
         home = self.configs[node_id]
         rejoin = flag is not None and check_shard_start(home, node_id, 0, flag)[1]
-        host = (await self._serve(home, node_id, rejoin=rejoin)).shards.lifecycle.host
-        host.attach(rejoin=flag == "rejoin", restart=None)
+        lifecycle = (await self._serve(home, node_id, rejoin=rejoin)).shards.lifecycle
         self._tasks[node_id] = [
-            asyncio.create_task(host.follow()),
+            asyncio.create_task(lifecycle.run(rejoin=flag == "rejoin", restart=None)),
             asyncio.create_task(self._supervise(node_id)),
         ]
 

@@ -311,7 +311,7 @@ _ROWS = (
     Method("AccessService/ListIssuers", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
     Method("AccessService/ListSessions", Effect.READ, Route.LEADER, p.ADMIN, Scope.HOME),
     Method("AccessService/EndSessions", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),
-    Method("ShardService/AddShard", Effect.WRITE, Route.LEADER, p.recorded_admin(), Scope.HOME),
+    Method("ShardService/AddShard", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.HOME),
     Method(
         "ShardService/RemoveShard",
         Effect.WRITE,

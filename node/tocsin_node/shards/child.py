@@ -77,7 +77,10 @@ class Child:
             is_final = self.report.removed or code == EXIT_FATAL
             self.has_failed = is_final or (code > 0 and not self.report.ready)
             self.is_settled = True
-            if self._stopping.is_set() or self.report.removed:
+            if self._stopping.is_set():
+                return
+            if self.report.removed:
+                log.info("shard %d has removed this node, which exits once all have", self.shard_id)
                 return
             how = f"signal {-code}" if code < 0 else f"exit code {code}"
             self.problem = self.report.error or how

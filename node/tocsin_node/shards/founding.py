@@ -84,7 +84,8 @@ class Founding(LeaderLoop):
         known = (host.founders for host in hosts.values() if host.founders)
         plan = Plan(shard.id, shard.port_offset, next(known, None) or self._voters())
         lacking = [member for member, host in hosts.items() if host.founders is None]
-        await ask_members(self._peers, lacking, PREPARE_HOST, plan)
+        if await ask_members(self._peers, lacking, PREPARE_HOST, plan):
+            raise _Waiting("its processes are starting")
         survey = await self._peers.call(shard.id, SURVEY, False, timeout_s=SURVEY_TIMEOUT_S)
         if absent := [id_ for id_ in plan.founders if id_ in hosts and id_ not in survey.heirs]:
             raise _Waiting(f"its process on {', '.join(absent)} is not ready")

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from tocsin.v1 import shard_pb2
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.core.command import AddShard, SetShardState
+from tocsin_node.core.command import AddShard, RecordAction, RequestKey, SetShardState
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
 from tocsin_node.service.context import CallContext
 from tocsin_node.shards import host, ports
@@ -38,7 +39,7 @@ class Lifecycle:
         self.host = host.Host(replica, peers)
         self.members = Members(replica, peers)
         self.founding = Founding(replica, peers, self.host)
-        self.steward = Steward(replica, peers, self.members)
+        self.steward = Steward(replica, peers, self.host, self.members)
         self.founding.preparations += [self._await_copies, self.steward.place_leader]
         surveyor, add = Surveyor(replica), node.procedures.add
         add(SURVEY, surveyor.survey)
@@ -58,6 +59,17 @@ class Lifecycle:
         node.service.implement("RemoveShard", self._remove)
         node.service.implement("ListShards", self._list)
 
+    async def run(self, *, rejoin: bool, restart: Callable[[], None] | None) -> None:
+        """In home's process of `tocsin node`, from its start on. See `Host.attach`."""
+        if not self.host.is_attached:
+            self.host.attach(rejoin=rejoin, restart=restart)
+        self._look()
+        await self.host.follow()
+
+    def _look(self) -> None:
+        self.founding.look()
+        self.steward.look()
+
     async def _add(
         self, request: shard_pb2.AddShardRequest, context: CallContext
     ) -> shard_pb2.AddShardResponse:
@@ -70,8 +82,7 @@ class Lifecycle:
         await self._read_at_home(context)
         self._replica.require_schema(AddShard.schema)
         shard = self._resumed(request) or await self._record(request, context)
-        self.founding.look()
-        self.steward.look()
+        self._look()
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + min(ADD_WAIT_S, context.timeout_s() / 2)
         while shard.state is ShardState.FOUNDING and loop.time() < deadline_s:
@@ -112,8 +123,12 @@ class Lifecycle:
         for member, obstacle in obstacles.items():
             if obstacle:
                 raise _refused(f"node {member} cannot run shard {shard.id}: {obstacle}")
-        command = AddShard(shard.id, shard.port_offset)
-        await self._replica.execute(command, timeout=context.timeout_s())
+        # Only this call enters the access log, not the repeats that wait for the shard.
+        action = RecordAction(RequestKey("", b"", actor=context.actor()), f"shard {shard.id}")
+        await self._replica.execute(action, timeout=context.timeout_s())
+        await self._replica.execute(
+            AddShard(shard.id, shard.port_offset), timeout=context.timeout_s()
+        )
         return shard
 
     async def _remove(

@@ -82,13 +82,14 @@ class Members:
 
     async def complete_removal(self, node_id: str, timeout_s: float) -> None:
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + min(timeout_s, FOLLOW_WAIT_S)
+        deadline_s = loop.time() + min(timeout_s - RETRY_S, FOLLOW_WAIT_S)
 
         async def obstacle(shard_id: int) -> str:
             reason = "it did not answer in time"
             while (left_s := deadline_s - loop.time()) > 0:
                 reason = await self.send(shard_id, left_s) or reason
-                survey = (await survey_all(self._peers, [shard_id], timeout_s=RETRY_S))[shard_id]
+                left_s = min(deadline_s - loop.time(), SURVEY_TIMEOUT_S)
+                survey = (await survey_all(self._peers, [shard_id], timeout_s=left_s))[shard_id]
                 if not isinstance(survey, str) and node_id not in survey.members:
                     return ""
                 await asyncio.sleep(RETRY_S)

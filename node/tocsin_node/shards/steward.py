@@ -10,6 +10,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.sharding import HOME
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
+from tocsin_node.shards.host import Host
 from tocsin_node.shards.members import Members
 from tocsin_node.shards.procedures import Peers, Procedure
 from tocsin_node.shards.spread import Spread, better_leader
@@ -25,12 +26,13 @@ TRANSFER = Procedure("transfer", str, str)  # to this member
 
 
 class Steward(LeaderLoop):
-    """Sleeps while there is only home. Call `look` when a shard is added."""
+    """Sleeps while there is only home. Call `look` when a shard is added or the host attached."""
 
-    def __init__(self, replica: Replica, peers: Peers, members: Members) -> None:
+    def __init__(self, replica: Replica, peers: Peers, host: Host, members: Members) -> None:
         super().__init__("surveying shards")
         self._replica = replica
         self._peers = peers
+        self._host = host
         self._members = members
         self._spread = Spread()
         self._problems: dict[int, tuple[str, float]] = {}  # by shard: what, and since when
@@ -57,7 +59,7 @@ class Steward(LeaderLoop):
 
     async def _pass(self) -> None:
         live = [shard.id for shard in self._replica.state.sharding.live()]
-        if live == [HOME]:
+        if live == [HOME] or not self._host.is_attached:
             self._problems = {}
             await self._wake.wait(None)
             return
