@@ -34,9 +34,7 @@ def place_namespace(state: State, command: PlaceNamespace) -> Result:
         return Applied(known, repeated=True)
     if (refused := exclusive.placement_refusal(state)) is not None:
         return refused
-    shard = fence_ties.located(state, namespace)
-    if shard is None:
-        shard = _choose(state, command)
+    shard = _choose(state, command)
     if isinstance(shard, Rejected):
         return shard
     placement = Placement(namespace, shard, state.index)
@@ -47,6 +45,8 @@ def place_namespace(state: State, command: PlaceNamespace) -> Result:
 
 
 def _choose(state: State, command: PlaceNamespace) -> int | Rejected:
+    if fence_ties.located(state, command.namespace) == HOME:
+        return HOME
     if len(state.sharding.directory) >= PLACEMENTS_MAX:
         message = f"a sharded cluster can have at most {PLACEMENTS_MAX} namespaces"
         return Rejected(Reason.QUOTA_EXCEEDED, message)
