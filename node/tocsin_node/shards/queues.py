@@ -120,16 +120,16 @@ class SharedQueues:
         Args:
             jobs: the name and queue of each.
         """
-        state, loop = self._replica.state, asyncio.get_running_loop()
+        state, clock = self._replica.state, self._replica.clock
         wanted = {
             queue: namespace_of(job) for job, queue in jobs if queue in state.sharding.anchors
         }
-        until_s = loop.time() + min(WAIT_S_MAX, timeout_s / 2)
+        until_ms = clock.elapsed_ms() + min(WAIT_S_MAX, timeout_s / 2) * 1_000
         for queue, namespace in wanted.items():
             refused = anchors.use_refusal(state, namespace, queue)
             if refused is None or not state.sharding.owns(namespace):
                 continue
-            left_s = max(until_s - loop.time(), 0.001)
+            left_s = max(until_ms - clock.elapsed_ms(), 1) / 1_000
             claim = Claim(queue, namespace, state.sharding.shard_id, left_s * 0.9)
             try:
                 await self._peers.call(HOME, CLAIM_QUEUE, claim, timeout_s=left_s)

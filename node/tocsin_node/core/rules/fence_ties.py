@@ -61,7 +61,7 @@ def ties(state: State) -> Iterator[Tie]:
     yield from overlaps(state.access.namespaces.values())
     if not state.access.enabled:
         used = {(_named(each.resource), namespace_of(each.run)) for each in state.fences.values()}
-        for keeper, user in used:
+        for keeper, user in sorted(used):
             if keeper != user and state.jobs_by_namespace.get(keeper):
                 yield Tie(keeper, user, f"a run of {user} has advanced a fence of {keeper}")
 
@@ -72,7 +72,7 @@ def overlaps(policies: Iterable[NamespacePolicy]) -> Iterator[Tie]:
     prefixes = [(prefix, name) for name, granted in by_name.items() for prefix in granted]
     if not prefixes:
         return
-    prefixes += [(f"{name}/", name) for name in {DEFAULT_NAMESPACE, *by_name}]
+    prefixes += [(f"{name}/", name) for name in dict.fromkeys((DEFAULT_NAMESPACE, *by_name))]
     prefixes.sort()
     shortest, holder = prefixes[0]
     for prefix, name in prefixes:
