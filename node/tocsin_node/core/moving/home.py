@@ -44,6 +44,9 @@ def begin(state: State, command: BeginMove) -> Result:
         return Applied(running.epoch, repeated=True)
     if (refused := cannot_begin(state, command)) is not None:
         return refused
+    for placement in filter(None, map(state.sharding.directory.get, command.namespaces)):
+        if placement.epoch == state.index:  # by this entry, so the move would have the same epoch
+            return _just_placed(placement.namespace)
     for namespace in command.namespaces:
         if namespace not in state.sharding.directory:
             # Otherwise its first write could place it on a third shard.
@@ -65,12 +68,14 @@ def cannot_begin(state: State, command: BeginMove) -> Rejected | None:
     if refused := target_refusal(state, command.target) or exclusive.refusal(state):
         return refused
     for namespace in command.namespaces:
-        placement = state.sharding.directory.get(namespace)
-        has_same_epoch = placement is not None and placement.epoch == state.index
-        if has_same_epoch or shard_of(state, namespace) != command.source:
-            message = f"namespace {namespace} has just been placed or moved; try again"
-            return Rejected(Reason.STALE_PLAN, message)
+        if shard_of(state, namespace) != command.source:
+            return _just_placed(namespace)
     return _fence_refusal(state, command)
+
+
+def _just_placed(namespace: str) -> Rejected:
+    message = f"namespace {namespace} has just been placed or moved; try again"
+    return Rejected(Reason.STALE_PLAN, message)
 
 
 def _fence_refusal(state: State, command: BeginMove) -> Rejected | None:
