@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import Scope, ScopeKind, namespace_of
 from tocsin_node.core.movement import ArrivalStep, Step
-from tocsin_node.core.rules import ties
+from tocsin_node.core.rules import fence_ties
 from tocsin_node.core.sharding import HOME, Ownership, Phase, Placement, Shard, ShardState
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.errors import SnapshotDamaged
@@ -203,6 +203,6 @@ def unplaced(state: State) -> set[str]:
         *state.jobs_by_namespace,
         *map(namespace_of, state.calendars),
         *(name for kind, name in state.gates if kind is ScopeKind.NAMESPACE),
-        *(ties.fence_namespace(state, fence) for fence in state.fences.values()),
+        *(fence_ties.fence_namespace(state, fence) for fence in state.fences.values()),
     }
     return found - state.sharding.ownership.keys()
