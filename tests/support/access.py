@@ -29,7 +29,7 @@ class User:
     def __init__(self, channel, secret=None, token_id=""):
         self.channel, self.secret, self.token_id = channel, secret, token_id
 
-    def open(self, method, /, metadata=(), **fields):
+    def open(self, method, /, metadata=(), timeout=DEADLINE_S, **fields):
         rpc = RPCS[method]
         kind = "_".join(
             "stream" if each else "unary" for each in (rpc.client_streaming, rpc.server_streaming)
@@ -43,7 +43,7 @@ class User:
         if "request_id" in rpc.input_type.fields_by_name:
             fields.setdefault("request_id", rid())
         arguments = () if rpc.client_streaming else (request(**fields),)
-        return start(*arguments, metadata=metadata, timeout=DEADLINE_S)
+        return start(*arguments, metadata=metadata, timeout=timeout)
 
     async def call(self, method, /, **fields):
         """The response, or the first one of a stream."""

@@ -49,8 +49,9 @@ class Triggers:
         self._under_way += 1
         try:
             if self._under_way > 1 and self._may_stream(request):
-                line = self._line_on(self._pool.for_request(request), asyncio.get_running_loop())
-                outcome = await line.ask(request, within)
+                pool = await self._pool.locate(request, within)
+                line = self._line_on(pool, asyncio.get_running_loop())
+                outcome = await line.ask(request, within - (time.monotonic() - since))
             if isinstance(outcome, run_pb2.Run):
                 return outcome
             response = await self._pool.call(

@@ -103,9 +103,8 @@ class Directory:
         elif unknown:
             with contextlib.suppress(RequestError):
                 timeout_s = min(context.timeout_s() / 2, ASK_HOME_S)
-                response.owners.update(
-                    await self._peers.call(HOME, FIND, unknown, timeout_s=timeout_s)
-                )
+                found = await self._peers.call(HOME, FIND, unknown, timeout_s=timeout_s)
+                response.owners.update(found)
         return response
 
     def _note(self, namespace: str) -> _Note | None:

@@ -59,7 +59,7 @@ class FirstWrites:
 
     async def _of_jobs(self, request: Any, context: CallContext) -> list[Wish]:
         jobs = request.jobs if hasattr(request, "jobs") else [request.job]
-        names = [job.name for job in jobs] or getattr(request.columns, "names", ())
+        names = [job.name for job in jobs] or request.columns.names
         if len(names) > JOBS_MAX:
             return []
         new = set(filter(self._is_new, set(namespaces_of(names))))

@@ -24,7 +24,7 @@ from tocsin_node.core.sharding import HOME
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CALL_TIMEOUT_S, CallContext
 from tocsin_node.service.methods import Method, Scope
-from tocsin_node.service.runs import HEARTBEAT_MS
+from tocsin_node.service.runs import HEARTBEAT_MS, TIME_BASE
 from tocsin_node.shards import errors, subjects
 from tocsin_node.shards.checks import OwnershipChecks
 from tocsin_node.shards.directory import HOPS_MAX, Directory
@@ -255,17 +255,25 @@ class Routing:
         """Resumes at each new owner from the last revision, and sends heartbeats in between."""
         loop, opening = asyncio.get_running_loop(), with_deadline(context)
         sent_s: float | None = None
-        tries = 0
+        tries, sent = 0, request.from_revision
+        rereads = False
         while True:
             try:
                 shard = await self.owner(namespace, opening if sent_s is None else context)
+                request.from_revision = 0 if rereads else sent
                 async with aclosing(self._open(shard, method, request, context)) as frames:
                     async for frame in frames:
-                        request.from_revision = _revision(frame)
-                        sent_s, tries = loop.time(), 0
-                        yield frame
+                        changes = _changes(frame, sent if rereads else None)
+                        sent, sent_s, tries = changes.revision, loop.time(), 0
+                        yield changes if rereads else frame
                 return
             except RequestError as error:
+                is_open = sent_s is not None and sent < TIME_BASE
+                if error.reason == "REVISION_COMPACTED" and is_open and not rereads:
+                    # The new owner has evicted runs since that revision. An open watch goes on.
+                    rereads = True
+                    continue
+                rereads = False
                 if error.reason not in errors.MISDIRECTED:
                     raise
                 self.corrected(error)
@@ -277,7 +285,7 @@ class Routing:
                 await asyncio.sleep(pause_s)
             if loop.time() - (sent_s or math.inf) >= HEARTBEAT_MS / 1_000:
                 sent_s = loop.time()
-                yield run_pb2.WatchRunsResponse(revision=request.from_revision, heartbeat=True)
+                yield run_pb2.WatchRunsResponse(revision=sent, heartbeat=True)
 
     async def _until_sharded(self, frames: AsyncGenerator[Message, None]) -> Frames:
         """A watch that began before the first shard was added would miss the other shards."""
@@ -307,9 +315,15 @@ def _bytes(response: Message | bytes) -> bytes:
     return response if isinstance(response, bytes) else response.SerializeToString()
 
 
-def _revision(frame: Any) -> int:
-    message = run_pb2.WatchRunsResponse.FromString(frame) if isinstance(frame, bytes) else frame
-    return message.revision
+def _changes(frame: Any, after: int | None) -> run_pb2.WatchRunsResponse:
+    """Decodes a frame of a watch, and leaves out what was sent up to a revision."""
+    changes = run_pb2.WatchRunsResponse.FromString(frame) if isinstance(frame, bytes) else frame
+    if after is not None:
+        for at in reversed(range(len(changes.runs))):
+            if changes.runs[at].revision <= after:
+                del changes.runs[at]
+        changes.revision = max(changes.revision, after)
+    return changes
 
 
 def _apart(namespace: str, other: str) -> RequestError:

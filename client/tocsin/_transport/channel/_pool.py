@@ -163,6 +163,14 @@ class Pool:
         shard = root._directory.owner(namespace_of(request))
         return root if shard is None else root._shard_pool(shard, pins=False)
 
+    async def locate(self, request: Any, within: float) -> Pool:
+        """As `for_request`, after looking up a namespace that is used for the first time."""
+        if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
+            namespace = namespace_of(request)
+            if namespace and not self._directory.knows(namespace):
+                await self._directory.learn(self.directory, namespace, min(within / 4, 1.0))
+        return self.for_request(request)
+
     async def directory(self, namespaces: Sequence[str] = ()) -> shard_pb2.GetDirectoryResponse:
         """Asks for the shards and some owners. Any shard may answer, so home is not needed."""
         root = self._root or self
@@ -224,7 +232,7 @@ class Pool:
         since = time.monotonic() if since is None else since
         pool = self
         if node is None and failed is None:
-            pool = await self._locate(request, within)
+            pool = await self.locate(request, within)
         elif node is None or PINNED.get() is not None:
             pool = self.for_request(request)
         if node is not None and pool is not self:
@@ -326,7 +334,7 @@ class Pool:
         started = False
         retry = Retry(self._uniform)
         avoid: str | None = None
-        pool = await self._locate(request(), within) if self.is_sharded else self
+        pool = await self.locate(request(), within) if self.is_sharded else self
         while True:
             asked = request()
             pool = pool.for_request(asked)
@@ -561,14 +569,6 @@ class Pool:
                 return node
         address = self.nodes[root.nodes[node]] = root.nodes[node]
         return address
-
-    async def _locate(self, request: Any, within: float) -> Pool:
-        """As `for_request`, after looking up a namespace that is used for the first time."""
-        if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
-            namespace = namespace_of(request)
-            if namespace and not self._directory.knows(namespace):
-                await self._directory.learn(self.directory, namespace, min(within / 4, 1.0))
-        return self.for_request(request)
 
     def _doubt(self, request: Any) -> None:
         """After a failure, checks whether the namespace has another owner by now."""
