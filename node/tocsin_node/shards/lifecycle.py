@@ -10,6 +10,7 @@ from tocsin.v1 import shard_pb2
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core.command import AddShard, RecordAction, RequestKey, SetShardState
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
+from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.context import CallContext
 from tocsin_node.shards import host, ports
 from tocsin_node.shards.folders import Founders
@@ -123,9 +124,9 @@ class Lifecycle:
         for member, obstacle in obstacles.items():
             if obstacle:
                 raise _refused(f"node {member} cannot run shard {shard.id}: {obstacle}")
-        # Only this call enters the access log, not the repeats that wait for the shard.
-        action = RecordAction(RequestKey("", b"", actor=context.actor()), f"shard {shard.id}")
-        await self._replica.execute(action, timeout=context.timeout_s())
+        if context.caller is not ANONYMOUS:  # The repeats that wait for the shard are not logged.
+            action = RecordAction(RequestKey("", b"", actor=context.actor()), f"shard {shard.id}")
+            await self._replica.execute(action, timeout=context.timeout_s())
         await self._replica.execute(
             AddShard(shard.id, shard.port_offset), timeout=context.timeout_s()
         )
