@@ -2,19 +2,24 @@
 
 import asyncio
 import contextlib
+from dataclasses import replace
 
 import grpc
 import pytest
 from click.testing import CliRunner
 
 from tests.support.api import refusal, until
+from tests.support.issuer import TEAMS, issuer
 from tests.support.shards import sharded
+from tocsin import Job
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
 from tocsin.cli import cli
 from tocsin.errors import FailedPrecondition
 from tocsin.v1 import access_pb2, access_pb2_grpc, run_pb2
 from tocsin_node.core.sharding import Placement
 from tocsin_node.shards.copies import editions, receiver, sender, wiring
+
+__all__ = ["issuer"]
 
 
 async def stop(cluster, shard, monkeypatch):
@@ -210,3 +215,41 @@ async def test_the_directory_is_copied_and_only_home_changes_access(tmp_path, mo
             request = access_pb2.ApplyAccessRequest(request_id="a" * 32)
             refused = await refusal(stubs.access.ApplyAccess(request, metadata=stubs.pin))
         assert refused.reason == "SHARD_REFUSED"
+
+
+async def test_a_sign_in_and_its_end_reach_every_shard(tmp_path, issuer):
+    async with (
+        sharded(tmp_path, secured=True, more=issuer.settings()) as cluster,
+        cluster.client(1) as admin,
+    ):
+        await admin.apply_access(AccessPolicy(bindings=[TEAMS]))
+        for end in (
+            lambda: admin.end_sessions(issuer="corp"),
+            lambda: admin.apply_access(
+                AccessPolicy(bindings=[replace(TEAMS, roles=["viewer:{namespace}"])]), merge=True
+            ),
+        ):
+            session = await admin.sign_in(issuer.token(groups=["team-red"]))
+            await assert_same(cluster)
+            assert await who(cluster, 1, session.secret) == ["editor:red"]
+            await end()
+            assert await who(cluster, 1, session.secret) == "UNAUTHENTICATED"
+
+
+async def test_a_grant_is_enforced_and_planned_where_the_namespace_lives(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        granted = AccessPolicy(namespaces=[NamespacePolicy(name, ("q",)) for name in "ab"])
+        await admin.apply_access(granted)
+        for name, shard in (("a", 1), ("b", 0)):
+            await cluster.place(name, shard)
+            await admin.create_job(Job(name=f"{name}/job", handler="h", queue="q"))
+        run = await admin.trigger("a/job")
+        await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy(name) for name in "ab"]))
+        assert "not granted" in str(await admin.get_run(run.name))
+        planned = await admin.plan_access()
+        assert [(each.name, *each.queues) for each in planned.namespaces] == [
+            ("a", "q"),
+            ("b", "q"),
+        ]
+        await admin.apply_access(planned, merge=True)
+        assert "not granted" not in str(await admin.get_run(run.name))

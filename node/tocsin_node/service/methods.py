@@ -300,7 +300,7 @@ _ROWS = (
     Method("AccessService/WhoAmI", Effect.READ, Route.LOCAL, p.ANY_TOKEN, Scope.SHARD),
     Method("AccessService/ApplyAccess", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
     Method("AccessService/ListAccess", Effect.READ, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
-    Method("AccessService/PlanAccess", Effect.READ, Route.LEADER, p.ADMIN, Scope.HOME),
+    Method("AccessService/PlanAccess", Effect.READ, Route.LEADER, p.ADMIN, Scope.SPANS),
     Method("AccessService/RevokeToken", Effect.WRITE, Route.LEADER, p.ADMIN_OR_OWNER, Scope.HOME),
     Method("AccessService/OpenSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN, Scope.HOME),
     Method("AccessService/CloseSession", Effect.WRITE, Route.LEADER, p.ANY_TOKEN, Scope.HOME),

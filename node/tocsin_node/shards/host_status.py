@@ -19,6 +19,7 @@ from tocsin.v1.cluster_pb2 import (
     GetStatusResponse,
 )
 from tocsin_node.admission import RequestError
+from tocsin_node.core.machine import IN_FLIGHT_MAX
 from tocsin_node.replica import Replica
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
@@ -58,6 +59,10 @@ class HostStatus:
             for total in _TOTALS:
                 setattr(own, total, getattr(own, total) + getattr(other, total))
             own.worker_count = max(own.worker_count, other.worker_count)
+            if own.HasField("restored"):
+                own.restored.in_flight_count += other.restored.in_flight_count
+                room = IN_FLIGHT_MAX - len(own.restored.in_flight_runs)
+                own.restored.in_flight_runs.extend(other.restored.in_flight_runs[:room])
             alarms += (f"shard {shard}: {text}" for text in _problems(other, own))
         if context.caller.sees_totals:
             own.alarms.extend(alarms)

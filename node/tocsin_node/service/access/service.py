@@ -135,7 +135,7 @@ class AccessService(SignInCalls):
             if (fence := state.fence(name)) is not None:
                 fences[namespace_of(fence.run)].add(name)
         response = access_pb2.PlanAccessResponse()
-        for namespace in sorted({*queues, *fences}):
+        for namespace in filter(state.sharding.holds, sorted({*queues, *fences})):
             policy = state.access.policy(namespace)
             proto = _messages.namespace_proto(policy)
             proto.queues.extend(sorted(queues[namespace].difference(policy.queues)))
@@ -237,6 +237,12 @@ class AccessService(SignInCalls):
 
     def _shown(self, token: Token) -> access_pb2.Token:
         return _messages.token_proto(token, self._replica.clock.now_ms())
+
+
+def merge_plans(plans: list[access_pb2.PlanAccessResponse]) -> access_pb2.PlanAccessResponse:
+    """Combines the plans of all shards. Each lists only the namespaces that it holds."""
+    policies = [policy for plan in plans for policy in plan.namespaces]
+    return access_pb2.PlanAccessResponse(namespaces=sorted(policies, key=attrgetter("name")))
 
 
 def _needs_schema_6(principal: access_pb2.Principal) -> bool:

@@ -17,7 +17,7 @@ from tocsin_node.core.rules import runs
 from tocsin_node.core.rules.copies import TABLES
 from tocsin_node.core.sharding import HOME, Ownership, Phase
 from tocsin_node.core.store.state import State
-from tocsin_node.shards.backup.survey import Settlement, unplaced
+from tocsin_node.shards.backup.survey import Settlement, installing_index, unplaced
 from tocsin_node.shards.copies.editions import Tables
 
 
@@ -65,6 +65,7 @@ def _end_arrival(state: State, keeps: Callable[[str], bool]) -> None:
         return
     is_wanted = arrival.step is ArrivalStep.VERIFIED and any(map(keeps, arrival.namespaces))
     if is_wanted or arrival.step is ArrivalStep.INSTALLING:  # a partial copy cannot be deleted
+        state.index = installing_index(state)
         _repeat(state, partial(transfer.install_step, state, arrival.epoch))
         state.moves.put(replace(arrival, step=ArrivalStep.ACTIVE))
     else:

@@ -96,12 +96,10 @@ class Survey:
         self.parts[shard] = PartSummary(
             shard, part, state.time_ms, state.schema, state.incarnation, *counts
         )
-        staged = (each.manifest for each in state.transfers.incoming.values())
         self.top_index = max(
             self.top_index,
             part.snapshot.at,
-            state.index,
-            *(each.index for each in staged if each),
+            installing_index(state),
             *(each.epoch for each in sharding.directory.values()),
             *(each.epoch for each in sharding.ownership.values()),
         )
@@ -195,6 +193,12 @@ def _recency(state: State, record: Ownership) -> _Recency | None:
     if record.phase in (Phase.RELEASED, Phase.ABORTED):
         return None
     return _Recency.BEFORE_SEAL if step in (Step.WAITING, Step.QUIET) else _Recency.SETTLED
+
+
+def installing_index(state: State) -> int:
+    """The lowest index at which the shard can install a copy that it has verified."""
+    manifests = (each.manifest for each in state.transfers.incoming.values())
+    return max([state.index, *(each.index + 1 for each in manifests if each)])
 
 
 def unplaced(state: State) -> set[str]:

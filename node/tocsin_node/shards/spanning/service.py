@@ -12,6 +12,7 @@ from tocsin.v1 import queue_pb2
 from tocsin_node.admission import PAGE_SIZE_MAX
 from tocsin_node.core.model import ScopeKind
 from tocsin_node.service.access.guard import Guard
+from tocsin_node.service.access.service import merge_plans
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
@@ -117,6 +118,7 @@ READS: Mapping[str, Read] = {
     "UsageService/ListDemand": Read("usage", _DEMAND),
     "WorkerService/ListWorkers": Read("workers", _WORKERS),
     "WorkerService/ListHosts": Read("workers", _HOSTS),
+    "AccessService/PlanAccess": Read("access", _total(merge_plans), _never),
     "AccessService/ListAccessEvents": Read("access", access_log.merge, lambda r: r.newest_first),
 }
 
