@@ -141,7 +141,7 @@ class RunService:
         page, pace, last = Page(size), self._slices.begin(), None
         state = self._replica.state
         names = _own_names(state, parent, wanted)
-        if names is None and state.moves.arrival is not None:
+        if names is None and _may_have_arrivals(state):
             await self._by_creation.update(pace)
             earlier = self._by_creation.before(position or (TIME_BASE, ""))
             newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
@@ -564,6 +564,12 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
     if not parent.job or (wanted.with_children and own is not None and own.children is not None):
         return None  # the only order that has both a job's runs and its children
     return state.runs_by_job.get(parent.job, ())
+
+
+def _may_have_arrivals(state: State) -> bool:
+    """Moved runs are not stored in order of creation. A restore forgets past moves."""
+    is_restored = state.sharding.is_sharded and state.restored is not None
+    return state.moves.arrival is not None or is_restored
 
 
 def _position(run: Run) -> Position:

@@ -38,7 +38,8 @@ async def drain_worker(
     node: ShardNode, method: Method, request: worker_pb2.DrainWorkerRequest, context: CallContext
 ) -> Message:
     """A process that confirms to one shard drains on all of them."""
-    answers = await _ask_each(node, method, request, context)
+    shards = parts.active_shards(node.replica.state)
+    answers = await _ask_each(node, shards, method, request, context)
     failures = [each for each in answers if isinstance(each, RequestError)]
     responses = [
         worker_pb2.DrainWorkerResponse.FromString(a) for a in answers if isinstance(a, bytes)
@@ -58,10 +59,12 @@ async def drain_worker(
 async def remove_host(
     node: ShardNode, method: Method, request: worker_pb2.RemoveHostRequest, context: CallContext
 ) -> Message:
-    """Each shard has its own roster."""
+    """Each shard has its own roster. Home goes first, since it knows every connected host."""
     span = Span(node, method, context, None)
     await span.each(span.shards, span.probe)
-    answers = await _ask_each(node, method, request, context)
+    answers = await _ask_each(node, [HOME], method, request, context)
+    if isinstance(answers[0], bytes) or answers[0].reason == "HOST_NOT_FOUND":
+        answers += await _ask_each(node, span.shards[1:], method, request, context)
     failures = [each for each in answers if isinstance(each, RequestError)]
     is_removed = len(failures) < len(answers)
     for error in failures:
@@ -73,7 +76,7 @@ async def remove_host(
 
 
 async def _ask_each(
-    node: ShardNode, method: Method, request: Message, context: CallContext
+    node: ShardNode, shards: list[int], method: Method, request: Message, context: CallContext
 ) -> list[bytes | RequestError]:
     async def ask(shard: int) -> bytes | RequestError:
         try:
@@ -81,4 +84,4 @@ async def _ask_each(
         except RequestError as error:
             return error
 
-    return await asyncio.gather(*map(ask, parts.active_shards(node.replica.state)))
+    return await asyncio.gather(*map(ask, shards))

@@ -160,7 +160,7 @@ class Spanning:
             **dict.fromkeys(BATCHES, self._write),
             "RunService/WatchRuns": functools.partial(watch.watch_all, node),
             "WorkerService/DrainWorker": functools.partial(everywhere.drain_worker, node),
-            "WorkerService/RemoveHost": functools.partial(self._remove_host, node),
+            "WorkerService/RemoveHost": self._remove_host,
         }
 
     async def _read(self, method: Method, request: Message, context: CallContext) -> Message:
@@ -176,11 +176,9 @@ class Spanning:
         batch = BATCHES[method.name]
         return await batches.split(self._node.routing, batch, method, request, context)
 
-    async def _remove_host(
-        self, node: ShardNode, method: Method, request: Any, context: CallContext
-    ) -> Message:
+    async def _remove_host(self, method: Method, request: Any, context: CallContext) -> Message:
         self._guard.authorize(method, request, context)
-        return await everywhere.remove_host(node, method, request, context)
+        return await everywhere.remove_host(self._node, method, request, context)
 
     async def _own_usage(self, request: Any, context: CallContext, position: None) -> Any:
         response, *notes = await self._services.usage.page(request, context, self._holds)

@@ -219,4 +219,6 @@ class _Merger:
         except (TimeoutError, StopAsyncIteration):
             await self._frames.put((shard, errors.unavailable(shard, "its watch has stopped")))
         except Exception as error:
-            await self._frames.put((shard, error))
+            is_removed = isinstance(error, RequestError) and error.reason == "SHARD_NOT_FOUND"
+            failure = errors.unavailable(shard, "it was removed") if is_removed else error
+            await self._frames.put((shard, failure))
