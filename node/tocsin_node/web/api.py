@@ -36,7 +36,7 @@ async def _call(method: MethodDescriptor, request: Request) -> Response:
     limit_bytes = PUBLIC_BYTES_MAX if is_public else guards.BODY_BYTES_MAX
     message = _parse(await guards.read_object(request, limit_bytes), method.input_type)
     if method.server_streaming:
-        message.from_revision = events.last_position(request) or message.from_revision
+        message.from_revision = events.last_position(request, 2**63) or message.from_revision
         return await events.stream(_watch(backend, token, message))
     headers = {}
     if getattr(message, "request_id", None) == "":

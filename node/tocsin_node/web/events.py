@@ -23,10 +23,10 @@ def event(data: object, *, name: str = "", position: int | None = None) -> bytes
     return f"{head}data: {json.dumps(data)}\n\n".encode()
 
 
-def last_position(request: Request) -> int | None:
+def last_position(request: Request, most: int = 10**15) -> int | None:
     """Where a reconnecting client left off."""
     text = request.headers.get("last-event-id")
-    if text and not (text.isascii() and text.isdecimal() and len(text) <= 15):
+    if text and not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) < most):
         raise HTTPException(400, "Last-Event-ID must be the id of an earlier event")
     return int(text) if text else None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
@@ -104,7 +103,7 @@ class Parts:
 
     async def _serve(self, part: Part) -> Answer:
         method, replica = METHODS[PATH_PREFIX + part.method], self._replica
-        context = _context(part, replica.config.shard_id)
+        context = _context(part, replica)
         await self._guard.authenticate(method, context)
         if part.past_ms:
             await self._ticks.wait_past(part.past_ms)
@@ -180,17 +179,16 @@ def _version(state: State) -> Version:
     )
 
 
-def _context(part: Part, shard: int) -> CallContext:
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + part.timeout_s
+def _context(part: Part, replica: Replica) -> CallContext:
+    start_ms = replica.clock.elapsed_ms()
 
     async def write(message: Message) -> None:
         raise AssertionError("a part is a unary call")
 
     return CallContext(
-        lambda: deadline - loop.time(),
+        lambda: part.timeout_s - (replica.clock.elapsed_ms() - start_ms) / 1_000,
         write,
         part.request_time_ms,
         authorization=part.authorization,
-        shard=shard,
+        shard=replica.config.shard_id,
     )

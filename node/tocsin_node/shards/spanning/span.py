@@ -55,8 +55,8 @@ class Spans:
         Args:
             partial: leave out the shards that cannot answer, and list them in `context.missing`.
         """
-        loop = asyncio.get_running_loop()
-        last_try = loop.time() + min(MOVE_PATIENCE_S, context.timeout_s() / 2)
+        clock = self.node.replica.clock
+        last_try_ms = clock.elapsed_ms() + 1_000 * min(MOVE_PATIENCE_S, context.timeout_s() / 2)
         missing: set[int] = set()
         while True:
             span = Span(self.node, method, context, missing if partial else None)
@@ -66,7 +66,7 @@ class Spans:
             except RequestError as error:
                 if error.reason not in ("NAMESPACE_MOVING", "WRONG_SHARD"):
                     raise
-                if loop.time() >= last_try:
+                if clock.elapsed_ms() >= last_try_ms:
                     if not partial or "shard" not in error.detail:
                         raise
                     missing.add(int(error.detail["shard"]))
