@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.api import until
 from tests.support.shards import sharded
-from tocsin import Job, Queue
+from tocsin import Job, Queue, QueueKind
+from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import FailedPrecondition
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import (
@@ -173,7 +174,7 @@ async def test_the_named_move_allows_the_limit_which_then_follows_its_users(clus
     assert "new/job" in (await cluster.state(2)).jobs
     await cluster.place("b", 1)
     assert "move b --to 2" in await refused(home.create_job(job("b/job")), "SHARDS_TIED")
-    assert (await home.pause_queue("a", kind="namespace")).waiting_run_count == 1
+    assert (await home.pause_queue("a", kind=QueueKind.NAMESPACE)).waiting_run_count == 1
     assert (await cluster.state(2)).gates[ScopeKind.NAMESPACE, "a"].paused
 
 
@@ -213,3 +214,22 @@ async def test_a_subscription_hears_the_alarms_of_other_shards(cluster, monkeypa
     state = await cluster.state(1)
     await until(lambda: "test" in state.alarms)
     assert "shard 2: it is on fire" in [run.event.error_message for run in state.runs.values()]
+
+
+async def test_grants_on_a_secured_cluster_cannot_tie_two_shards(tmp_path):
+    def policy(**prefixes):
+        granted = [NamespacePolicy(name, ["q"], [prefix]) for name, prefix in prefixes.items()]
+        return AccessPolicy(namespaces=granted)
+
+    async with sharded(tmp_path, 2, secured=True) as cluster, cluster.client(1) as admin:
+        await cluster.place("a", 1)
+        await cluster.place("x", 0)
+        await admin.apply_access(policy(a="db/", x="web/"))
+        for validate_only in True, False:
+            call = admin.apply_access(policy(x="db/eu"), validate_only=validate_only)
+            assert "`tocsin shard move x --to 1`" in await refused(call, "SHARDS_TIED")
+        await admin.set_queue(LIMITED)
+        await admin.create_job(job("a/job"))
+        await admin.trigger("a/job")
+        assert (await admin.pause_queue("q")).waiting_run_count == 1
+        await refused(admin.create_job(job("x/job")), "SHARDS_TIED")

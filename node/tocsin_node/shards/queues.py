@@ -139,12 +139,12 @@ class SharedQueues:
                     raise RequestError(error.reason, message, detail=error.detail) from error
 
     async def _serve_claim(self, claim: Claim) -> bool:
-        async with self._turns.take(claim.queue, claim.timeout_s / 4):
+        async with self._turns.take(claim.queue, claim.timeout_s):
             if anchors.is_limited(self._replica.state, claim.queue):
                 anchor = self._replica.state.sharding.anchors[claim.queue].namespace
                 if not anchor or fence_ties.located(self._replica.state, anchor) != claim.shard:
-                    await self._choose_anchor(claim.queue, claim, claim.timeout_s / 2)
-            return not await self._copies.behind(claim.shard, timeout_s=claim.timeout_s / 4)
+                    await self._choose_anchor(claim.queue, claim, claim.timeout_s)
+            return not await self._copies.behind(claim.shard, timeout_s=claim.timeout_s)
 
     async def _choose_anchor(self, queue: str, claim: Claim | None, timeout_s: float) -> None:
         step_s = min(WAIT_S_MAX, timeout_s / 2)
