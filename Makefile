@@ -117,6 +117,9 @@ chaos: .venv/.installed ## faults on purpose with three seeds, random tests 20 t
 ifeq ($(SIM),scheduler)
 # Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
 	$(BIN)/python -m tests.scheduler_sim $(ARGS)
+else ifeq ($(SIM),shards)
+# Moves between shards on virtual time: 2,000 seeds, with the same ARGS.
+	$(BIN)/python -m tests.shards.move_sim $(ARGS)
 else ifdef SIM
 # The Raft layer on virtual time: new histories for MINUTES=10.
 	$(BIN)/python -m tests.sim.chaos
@@ -131,6 +134,7 @@ else
 	@set -x; failed=; \
 	$(BIN)/python -m tests.sim.membership || failed=1; \
 	$(BIN)/python -m tests.scheduler_sim || failed=1; \
+	$(BIN)/python -m tests.shards.move_sim || failed=1; \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
 	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule/test_oracle.py \

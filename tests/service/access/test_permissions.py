@@ -18,7 +18,7 @@ ALLOWED = {
     method: roles
     for roles, methods in {
         ROLES: """WhoAmI GetStatus RequireSchema ListEndpoints OpenSession CloseSession
-            ListIssuers SignIn""",
+            ListIssuers SignIn GetDirectory""",
         TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns""",
@@ -32,12 +32,12 @@ ALLOWED = {
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
         (*TEAM, "monitor"): "ListUsage ListStalls",
-        ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards",
+        ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards ListMoves PlanBalance",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership
             RemoveHost TrustClock PreviewTzdata ApplyTzdata PlanAccess
             ListAccessEvents AddMember RemoveMember ListSessions EndSessions
-            AddShard RemoveShard""",
+            AddShard RemoveShard MoveNamespaces AbortMove""",
     }.items()
     for method in methods.split()
 }

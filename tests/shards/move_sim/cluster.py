@@ -5,7 +5,7 @@ import asyncio
 from tocsin_node.core import command as c
 from tocsin_node.core import machine, snapshot
 from tocsin_node.core.model import Limits
-from tocsin_node.core.sharding import Shard, ShardState
+from tocsin_node.core.sharding import ShardState
 from tocsin_node.core.store.state import State
 from tocsin_node.raft.errors import OutcomeUnknown
 from tocsin_node.shards.moving.announcer import Announcer
@@ -70,9 +70,12 @@ class Group:
         self.followers = []  # deposed leaders that still apply entries
         self._snapshot, self._entries = snapshot.snapshot(self.state), []
         self._pending = []
-        listed = tuple(Shard(n, 10 * n, ShardState.ACTIVE) for n in SHARDS[1:])
-        founding = [c.FoundShard(shard_id, 10 * shard_id)] if shard_id else []
-        self._founding = [c.UseSchema(c.SCHEMA), *founding, c.SetShards(listed)]
+        self._founding = [c.UseSchema(c.SCHEMA)]
+        if shard_id:
+            self._founding.append(c.FoundShard(shard_id, 10 * shard_id))
+        for added in () if shard_id else SHARDS[1:]:
+            self._founding.append(c.AddShard(added, 10 * added))
+            self._founding.append(c.SetShardState(added, ShardState.ACTIVE))
 
     def now_ms(self):
         return T0 + int(self.sim.loop.now * 1_000) + self.skew_ms

@@ -26,6 +26,7 @@ class Workload:
     def __init__(self, sim):
         self.sim, self.rng = sim, sim.rng
         self.is_firing = True
+        self.stuck_namespace = ""  # its runs do not end
         self._numbers = itertools.count()
 
     def start(self):
@@ -77,9 +78,10 @@ class Workload:
     def _report(self, group, report):
         if group.state.leases.get(report.run) == report.token:
             self.sim.later(1, self._report, group, report)
-        self._propose(group, report)
+        if not report.run.startswith(f"{self.stuck_namespace}/"):
+            self._propose(group, report)
 
-    def create(self, group, namespace=None):
+    def create(self, group, namespace=None, *, may_tie=True):
         namespace = namespace or self.rng.choice(NAMESPACES)
         if group.state.jobs_by_namespace[namespace] >= 2:
             return
@@ -90,7 +92,7 @@ class Workload:
             overlap=self.rng.choice((Overlap.SKIP, Overlap.QUEUE_ONE, Overlap.ALLOW)),
             retry=RetryPolicy(2, 1_000),
         )
-        if group.state.jobs and self.rng.random() < 0.2:  # often ties two namespaces
+        if may_tie and group.state.jobs and self.rng.random() < 0.2:  # often ties two namespaces
             upstream = After(self.rng.choice(sorted(group.state.jobs)))
             spec = replace(spec, schedules=(), after=(upstream,))
         name = f"{namespace}/j{next(self._numbers)}"

@@ -79,12 +79,14 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
 
 
 def has_excess_output(state: State) -> bool:
-    return 0 < state.byte_limits.outputs < state.usage.output_bytes
+    """Whether the next entry drops outputs. None does while a moved namespace is installed."""
+    is_over = 0 < state.byte_limits.outputs < state.usage.output_bytes
+    return is_over and not state.transfers.is_installing
 
 
 def evict_outputs(state: State) -> None:
     """Drops outputs until the rest fit. A run keeps its revision, so watches do not report it."""
-    if not has_excess_output(state) or state.transfers.is_installing:
+    if not has_excess_output(state):
         return
     usage, left = state.usage, OUTPUTS_DROPPED_MAX + len(state.changed_runs)
     if state.schema >= 6:
