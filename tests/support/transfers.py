@@ -176,7 +176,13 @@ def view(state, namespace):
         "halts": own(state.transfers.halts),
         **{
             name: own(getattr(state, name))
-            for name in ("pauses", "deadlines", "failing", "streaks", "reported", "dropped_events")
+            for name in ("pauses", "deadlines", "streaks", "reported", "dropped_events")
+        },
+        # A shard records this for unwatched jobs too, but only while it has any subscription.
+        "failing": {
+            name: index
+            for name, index in own(state.failing).items()
+            if name in state.subscriptions or namespace in state.subscriptions
         },
     }
 
