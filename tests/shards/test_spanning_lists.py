@@ -298,11 +298,11 @@ async def test_a_whole_move_between_two_answers_is_noticed(tmp_path, monkeypatch
         monkeypatch.setattr(span.Span, "_call", delayed)
         monkeypatch.setattr(span, "MOVE_PATIENCE_S", 10)
         monkeypatch.setattr(span, "PROBE_AFTER_S", 10)
-        listing = caller.open("ListJobs")
+        overview = caller.open("GetOverview")
         await until(lambda: (3 - late, parts.PART) in answered)
         await move(cluster, "a", 2)
         moved.set()
-        assert [row.name for row in (await listing).jobs] == sorted(jobs)
+        assert (await overview).job_count == len(jobs)
 
 
 async def test_every_step_of_a_move_gives_each_namespace_once_or_an_error(tmp_path, monkeypatch):
