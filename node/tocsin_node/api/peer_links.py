@@ -20,27 +20,31 @@ PING_PATH = "/tocsin.internal.Shards/Ping"
 PING_AFTER_S = 1.0  # without an answer to a call
 PING_TIMEOUT_S = 1.5
 PREFER_OWN_S = 0.05  # head start of this host's process
-RECHECK_S = 10.0  # after which another host's process is given up for this host's, if it answers
+RECHECK_MS = 10_000  # after which this host's process is preferred again, if it answers
 
 _T = TypeVar("_T")
 
 
 class PeerLinks:
     def __init__(
-        self, node_id: str, forwarder: Forwarder, addresses: Callable[[int], Mapping[str, str]]
+        self,
+        node_id: str,
+        forwarder: Forwarder,
+        addresses: Callable[[int], Mapping[str, str]],
+        elapsed_ms: Callable[[], int],
     ) -> None:
         self._node_id = node_id
         self._forwarder = forwarder
         self._addresses = addresses
-        self._chosen: dict[int, tuple[str, float]] = {}  # by shard: the member, and since when
+        self._elapsed_ms = elapsed_ms
+        self._chosen: dict[int, tuple[str, int]] = {}  # by shard: the member, and since when
         self._pings: dict[str, asyncio.Task[bool]] = {}  # by address, shared by all callers
 
     async def choose(self, shard: int, avoid: set[str]) -> tuple[str, str] | None:
         """The id and address of a member whose process answers."""
-        loop = asyncio.get_running_loop()
         addresses = {id_: at for id_, at in self._addresses(shard).items() if id_ not in avoid}
-        member, since_s = self._chosen.get(shard, ("", 0.0))
-        is_recent = member == self._node_id or loop.time() - since_s < RECHECK_S
+        member, since_ms = self._chosen.get(shard, ("", 0))
+        is_recent = member == self._node_id or self._elapsed_ms() - since_ms < RECHECK_MS
         if member in addresses and is_recent and self._is_connected(addresses[member]):
             return member, addresses[member]
         pings = {self._ping(address): id_ for id_, address in addresses.items()}
@@ -52,7 +56,7 @@ class PeerLinks:
             for ping in sorted(done, key=lambda each: each not in own):
                 member = pings.pop(ping)
                 if not ping.cancelled() and ping.result():
-                    self._chosen[shard] = member, loop.time()
+                    self._chosen[shard] = member, self._elapsed_ms()
                     return member, addresses[member]
         return None
 

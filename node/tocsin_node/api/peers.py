@@ -55,7 +55,9 @@ class GrpcPeers:
         self._forwarder = forwarder
         self._procedures = procedures
         self._terms = TermWatch(group.leadership)
-        self.links = PeerLinks(group.leadership.node_id, forwarder, self.addresses)
+        self.links = PeerLinks(
+            group.leadership.node_id, forwarder, self.addresses, group.replica.clock.elapsed_ms
+        )
 
     def addresses(self, shard: int) -> Mapping[str, str]:
         own = self._replica.engine.members.addresses("api")
