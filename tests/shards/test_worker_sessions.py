@@ -110,6 +110,19 @@ async def test_credit_moves_to_a_backlog_and_an_assignment_that_crosses_it_is_re
     assert len(shards.started) == 2
 
 
+async def test_a_backlog_reported_while_the_first_shard_is_being_founded_still_counts(
+    shards, monkeypatch
+):
+    monkeypatch.setattr(_sharing.Sharing, "_expire", lambda *_: None)
+    shards.active = [0]
+    (home,) = await shards.start(slots=2)
+    report_backlog(home)
+    shards.active = [0, 1]
+    home.send(shards=worker_pb2.Shards(active=shards.active))
+    await shards.welcome(1)
+    assert shards.worker._session.home.share.backlog_since is not None
+
+
 async def test_a_crossing_assignment_takes_a_slot_that_is_still_free(shards, monkeypatch):
     monkeypatch.setattr(_sharing.Sharing, "_expire", lambda *_: None)
     home, other = await shards.start(slots=1)

@@ -14,6 +14,7 @@ from tocsin import AsyncClient, Every, Job, RunState, Worker
 from tocsin._transport.channel import _pool
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.v1 import worker_pb2
+from tocsin.worker._sharing import TURN
 from tocsin_node.core import command as c
 from tocsin_node.core.rules.lease import RELEASES_MAX
 
@@ -21,7 +22,8 @@ from tocsin_node.core.rules.lease import RELEASES_MAX
 class Counting:
     """A worker that counts its runs by namespace, and how many ran at once."""
 
-    def __init__(self, endpoints, **options):
+    def __init__(self, endpoints, run_s=0.005, **options):
+        self.run_s = run_s
         self.worker = Worker(endpoints, worker_id="w", **options)
         self.worker.add_handler("work", self._work)
         self.order = []
@@ -30,7 +32,7 @@ class Counting:
     async def _work(self, context):
         self.running += 1
         self.most = max(self.most, self.running)
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(self.run_s)
         self.order.append(context.job.partition("/")[0])
         self.running -= 1
 
@@ -64,17 +66,17 @@ async def connected(cluster, *shards):
 
 async def test_eight_shards_take_turns_at_one_slot(tmp_path):
     async with sharded(tmp_path, 8) as cluster:
-        counting = Counting(ports(cluster), slots=1)
+        counting = Counting(ports(cluster), run_s=TURN, slots=1)
         for shard in range(8):
-            await trigger(cluster, shard, 6)
+            await trigger(cluster, shard, 3)
         begin = asyncio.Event()
         counting.worker.before_attempt(lambda context: begin.wait())
         async with counting:
             await connected(cluster, *range(8))
             begin.set()
-            await until(lambda: len(counting.order) == 48)
+            await until(lambda: len(counting.order) == 24)
         assert counting.most == 1
-        assert len(set(counting.order[:24])) == 8, counting.order
+        assert len(set(counting.order[:16])) == 8, counting.order
         for shard in range(8):
             assert {run.attempt_count for run in (await cluster.state(shard)).runs.values()} == {1}
 

@@ -247,7 +247,7 @@ class Session:
         self.is_connected = True
         if self._worker.sharing is not None:
             self.share = self._worker.sharing.join(self._shard)
-            self._worker.balance()
+            self._take_backlog(ready=self._has_backlog)
 
     def _leave(self) -> None:
         self.is_connected = False
@@ -277,9 +277,10 @@ class Session:
             for older in self.table.older(keys):
                 self._lose(older)
 
-    def _take_backlog(self, backlog: worker_pb2.Backlog) -> None:
+    def _take_backlog(self, *, ready: bool) -> None:
+        self._has_backlog = ready
         if self._worker.sharing is not None:
-            self._worker.sharing.reported(self.share, self._clock(), backlog=backlog.ready)
+            self._worker.sharing.reported(self.share, self._clock(), backlog=ready)
             self._worker.balance()
 
     # Streams
@@ -359,6 +360,7 @@ class Session:
         self._name_after = 0.0  # a leader that sends no Confirmed frames needs a heartbeat at once
         self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
         self._drain_sent = False
+        self._has_backlog = False
 
     def _hello(self) -> worker_pb2.Hello:
         return worker_pb2.Hello(
@@ -474,7 +476,7 @@ class Session:
         elif kind == "drain":
             self._take_drain(frame.drain)
         elif kind == "backlog":
-            self._take_backlog(frame.backlog)
+            self._take_backlog(ready=frame.backlog.ready)
         elif kind == "shards":
             self._worker.listed(self._shard, frame.shards)
         # A kind of frame that is newer than this library is no reason to give up the session.

@@ -12,7 +12,7 @@ import math
 from dataclasses import dataclass
 
 # All in seconds.
-TURN = 0.025  # for which newly freed slots go to the same shard
+TURN = 0.1  # for which newly freed slots go to the same shard
 GRACE = 0.05  # of backlog before idle credit is withdrawn; other shards' runs may be on their way
 PATIENCE = 0.5  # for which a shard with a backlog may leave its credit unused
 PATIENCE_MAX = 4.0  # for a shard whose assignments keep arriving after that
@@ -55,6 +55,8 @@ class Sharing:
         self.next_time = math.inf
         self._seed = seed
         self._turns = itertools.count(1)
+        self._current: Share | None = None  # whose turn it is
+        self._turn_end = 0.0
         self._uneven_since: float | None = None
 
     def join(self, shard: int) -> Share:
@@ -133,16 +135,19 @@ class Sharing:
 
     def _take_turns(self, busy: list[Share], spare: int, now: float) -> None:
         def order(share: Share) -> tuple[bool, bool, int]:
-            is_its_turn = share.credit and not share.used and now - share.offered < TURN
+            is_its_turn = share is self._current and now < self._turn_end and not share.late
             return not is_its_turn, share.credit > 0, share.turn
 
         for share in sorted(busy, key=order) if spare else ():
             if not share.credit:
                 share.offered, share.used = now, False
                 self._has_come(now + share.patience, now)
-            given = 1 - share.credit if share.late else spare
-            share.credit += given
-            spare -= given
+            if not share.late:
+                share.credit += spare
+                if share is not self._current or now >= self._turn_end:
+                    self._current, self._turn_end = share, now + TURN
+                return
+            spare, share.credit = spare + share.credit - 1, 1
             if not spare:
                 return
 
