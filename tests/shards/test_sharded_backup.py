@@ -1,6 +1,7 @@
 """Backing up and restoring a cluster with shards."""
 
 import asyncio
+import contextlib
 import json
 import shutil
 
@@ -8,18 +9,23 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.api import refusal, until
-from tests.support.shard_processes import running
+from tests.support.released import V0_2, python, released
+from tests.support.shard_processes import ShardedCluster
 from tests.support.shards import sharded
 from tocsin import ApiError, Job, RunState
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli import cli
 from tocsin.v1 import cluster_pb2
 from tocsin.workers.shell_payload import ShellPayload
-from tocsin_node.core.command import BeginExclusive, EndExclusive, PlaceNamespace
-from tocsin_node.core.movement import ExclusiveKind
-from tocsin_node.replica import Refused
+from tocsin_node.core.command import ActivateArrival, BeginExclusive, EndExclusive, PlaceNamespace
+from tocsin_node.core.movement import ExclusiveKind, Step
+from tocsin_node.raft.errors import NotLeader
+from tocsin_node.replica import Refused, Replica
 from tocsin_node.shards import folders
 from tocsin_node.shards.backup import bundle, files, online
+from tocsin_node.verify.scratch import Scratch
+
+__all__ = ["released"]
 
 
 def tocsin(*words, exit_code=0):
@@ -29,13 +35,14 @@ def tocsin(*words, exit_code=0):
     return json.loads(done.stdout or "null"), done.stderr
 
 
-async def fill(cluster, client):
+async def fill(cluster, client, **fields):
     """Gives each shard N the job sN/job, on the queue qN."""
     policies = [NamespacePolicy(f"s{shard}", [f"q{shard}"]) for shard in cluster.shards]
     await client.apply_access(AccessPolicy(namespaces=policies), merge=True)
     for shard in cluster.shards:
         await cluster.place(f"s{shard}", shard)
-        await client.create_job(Job(name=f"s{shard}/job", handler="h", queue=f"q{shard}"))
+        job = Job(name=f"s{shard}/job", handler="shell", queue=f"q{shard}", **fields)
+        await client.create_job(job)
 
 
 async def stop(cluster):
@@ -180,44 +187,80 @@ async def test_survivors_are_merged_and_a_lost_shard_is_given_up(tmp_path):
         files.check(part)
 
 
-async def test_real_processes_restore_every_shard_with_higher_tokens(tmp_path):
-    with running(tmp_path, 3) as cluster:
-        scratch, file = cluster.scratch, str(tmp_path / "backup")
-
-        async def token_of_a_run(client, namespace):
-            name = (await client.trigger(f"{namespace}/job")).name
-
-            async def has_succeeded():
-                return (await client.get_run(name)).state is RunState.SUCCEEDED
-
-            await cluster.until(f"{name} succeeds", has_succeeded)
-            return (await client.get_run(name)).attempts[-1].fencing_token
-
+async def test_a_move_that_was_under_way_is_settled_and_can_be_made_again(tmp_path, monkeypatch):
+    file = tmp_path / "backup"
+    async with sharded(tmp_path, 3, secured=True) as cluster:
         async with cluster.client() as client:
-            payload = ShellPayload(command="true").to_json_bytes()
-            await cluster.leader(client)
-            await client.create_job(Job(name="a/job", handler="shell", payload=payload))
-            await cluster.add_shard(client)
-            await client.create_job(Job(name="b/job", handler="shell", payload=payload))
-            scratch.start_worker("w1", slots=2)
-            taken = cluster.tocsin("cluster", "backup", file)
-            assert taken.returncode == 0, taken.stderr
-            parts = tocsin("backup", "check", file)[0]["shards"]
-            assert [each["jobCount"] for each in parts] == ["1", "1"]
-            highest = max([await token_of_a_run(client, namespace) for namespace in "ab"])
+            await fill(cluster, client)
+            target, execute = (await cluster.leader(2)).group.replica, Replica.execute_many
 
-            for node_id in scratch.node_ids:
-                scratch.processes[node_id].terminate()
-            for node_id in scratch.node_ids:
-                await asyncio.to_thread(scratch.processes[node_id].wait)
-            for folder in list((tmp_path / "data").glob("n*")):
-                shutil.move(folder, tmp_path / f"old-{folder.name}")
-            made, _ = tocsin("restore", file, "-c", scratch.config, "--node", "n1")
-            same = "--at", made["firstIndex"], "--incarnation", made["incarnation"]
-            for node_id in ("n2", "n3"):
-                tocsin("restore", file, "-c", scratch.config, "--node", node_id, *same)
-            cluster.start()
-            for shard in (0, 1):
-                await cluster.shard_leader(client, shard)
-            for namespace in "ab":
-                assert await token_of_a_run(client, namespace) > int(made["firstIndex"]) > highest
+            async def never_activates(batch, **options):
+                if isinstance(batch[0], ActivateArrival):
+                    raise NotLeader(None, 0)
+                return await execute(target, batch, **options)
+
+            monkeypatch.setattr(target, "execute_many", never_activates)
+            await client.move_namespaces(["s1"], to=2)
+            moves = (await cluster.state(1)).moves
+            await until(lambda: moves.departure and moves.departure.step is Step.RELEASED)
+        await stop(cluster)
+        tocsin("backup", "extract", tmp_path / "data/n1", file)
+        shutil.rmtree(tmp_path / "data")
+        made, _ = tocsin("restore", file, "-c", tmp_path / "cluster.yaml")
+        assert (made["movedBackNamespaces"], made["lostNamespaces"]) == (["s1"], [])
+
+        await asyncio.gather(*map(cluster.start_shard, cluster.shards))
+        async with cluster.client() as client:
+            await client.trigger("s1/job")
+            await client.wait_for_move(await client.move_namespaces(["s1"], to=2))
+            assert len([run async for run in client.list_runs("s1")]) == 1
+        assert set((await cluster.state(2)).jobs) == {"s1/job", "s2/job"}
+
+
+@pytest.mark.parametrize("release", [V0_2], ids=str)
+async def test_real_processes_restore_a_released_clients_backup_under_a_worker(tmp_path, released):
+    file, marker = tmp_path / "backup", tmp_path / "restored"
+    payload = ShellPayload(command=f"test -e {marker} || sleep 600").to_json_bytes()
+    cluster = ShardedCluster(scratch := Scratch(tmp_path, ["n1", "n2", "n3"], None))
+    options = {"secured": True, "timeout": "[1s, 2s]", "more": "retry: {initial: 100ms}"}
+    runs = []
+
+    async def all_are(state):
+        with contextlib.suppress(ApiError):
+            runs[:] = [await client.get_run(name) for name in held]
+            return all(run.state is state for run in runs)
+        return False
+
+    async def are_listed():
+        with contextlib.suppress(ApiError):
+            restored = (await client.cluster_status()).restored
+            return restored and sorted(restored.in_flight_runs) == held
+        return False
+
+    async with contextlib.AsyncExitStack() as stack:
+        stack.callback(scratch.stop)
+        async with sharded(tmp_path, nodes=3, **options) as old:  # in this process, to save time
+            scratch.credentials = admin = old.shards[0].admin_file
+            client = await stack.enter_async_context(old.client())
+            await fill(old, client, payload=payload)
+            worker = ["worker", "shell", "--queue", "q0", "--queue", "q1", "--slots", "4"]
+            scratch.start("w1", ["-m", "tocsin", *worker])
+            held = [(await client.trigger(f"s{shard}/job")).name for shard in old.shards]
+            await cluster.until("the runs are leased", lambda: all_are(RunState.LEASED))
+            words = "-m", "tocsin", "cluster", "backup", file, "--credentials", admin
+            await asyncio.to_thread(python, released, *words)
+            await client.create_job(Job(name="s1/lost", handler="h", queue="q1"))
+            highest = max(server.group.replica.state.index for server in old.servers())
+
+        shutil.move(tmp_path / "data", tmp_path / "old")
+        made, _ = tocsin("restore", file, "-c", scratch.config, "--node", "n1")
+        assert made["inFlightRuns"] == held
+        same = "--at", made["firstIndex"], "--incarnation", made["incarnation"]
+        for node_id in ("n2", "n3"):
+            tocsin("restore", file, "-c", scratch.config, "--node", node_id, *same)
+        marker.touch()
+        cluster.start()
+        await cluster.until("the runs succeed", lambda: all_are(RunState.SUCCEEDED))
+        assert all(run.attempts[-1].fencing_token > highest for run in runs)
+        await cluster.until("the status lists the interrupted runs", are_listed)
+        assert [job.name async for job in client.list_jobs()] == ["s0/job", "s1/job"]
