@@ -22,6 +22,13 @@ from tocsin_node.shards.copies import editions, receiver, sender, wiring
 __all__ = ["issuer"]
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """A stopped shard refuses connections at once, so only a busy machine meets these timeouts."""
+    monkeypatch.setattr(receiver, "ASK_TIMEOUT_S", 10)
+    monkeypatch.setattr(wiring, "GRANT_WAIT_S", 10)
+
+
 async def stop(cluster, shard, monkeypatch):
     """Stops a shard, and shortens home's wait for it."""
     await cluster.stop_shard(shard)
@@ -134,7 +141,8 @@ async def test_the_cli_fails_and_offboarding_still_revokes_every_token(tmp_path,
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy("team", ["q"])]))
         tokens = [(await admin.create_token(f"team:{n}", ["viewer:team"])).token for n in "abc"]
-        await stop(cluster, 1, monkeypatch)
+        monkeypatch.setattr(wiring, "REVOCATION_WAIT_S", 0)
+        monkeypatch.setattr(sender.Sender, "_send", lambda *_: asyncio.Event().wait())
         for words in (("token", "revoke", tokens[0].id), ("access", "offboard", "team", "-y")):
             options = "--credentials", str(cluster.shards[0].admin_file)
             done = await asyncio.to_thread(CliRunner().invoke, cli, [*words, *options])
@@ -170,18 +178,31 @@ async def test_without_home_a_restarted_shard_takes_the_newest_rules(tmp_path, m
                 await asyncio.sleep(0.1)
 
 
+async def test_a_restarted_shard_does_not_wait_for_home_to_reconnect(tmp_path, monkeypatch):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        issued = await admin.create_token("ci", ["monitor"])
+        await stop(cluster, 1, monkeypatch)
+        monkeypatch.setattr(sender.Sender, "_send", lambda *_: asyncio.Event().wait())
+        many = [Principal(f"p{number}", ["monitor"]) for number in range(1_200)]  # several pages
+        with pytest.raises(FailedPrecondition):
+            await admin.apply_access(AccessPolicy(many), prune=True)
+        await cluster.start_shard(1)
+        assert await who(cluster, 1, issued.secret) == "UNAUTHENTICATED"
+        await assert_same(cluster)
+
+
 async def test_no_node_trusts_its_old_copy_before_the_leader_has_looked(tmp_path, monkeypatch):
     async with sharded(tmp_path, nodes=3, secured=True) as cluster:
         async with cluster.client() as admin:
             issued = await admin.create_token("ci", ["monitor"])
         await cluster.stop_shard(1)
-        looked, refresh = asyncio.Event(), receiver.Receiver.refresh
+        looked, take = asyncio.Event(), receiver.Receiver._take_from_home
 
-        async def held(self, timeout_s):
+        async def held(self):
             await looked.wait()
-            return await refresh(self, timeout_s)
+            return await take(self)
 
-        monkeypatch.setattr(receiver.Receiver, "refresh", held)
+        monkeypatch.setattr(receiver.Receiver, "_take_from_home", held)
         await cluster.start_shard(1)
         calls = [
             asyncio.create_task(who(cluster, 1, issued.secret, node)) for node in ("n1", "n2", "n3")
@@ -195,11 +216,10 @@ async def test_no_node_trusts_its_old_copy_before_the_leader_has_looked(tmp_path
 async def test_an_unknown_token_is_checked_at_home(tmp_path, monkeypatch):
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await admin.create_token("first", ["monitor"])
-        home = await cluster.leader()
-        monkeypatch.setattr(home._services.access, "spread", None)
-        monkeypatch.setattr(sender, "marker", lambda state: 0)
-        await admin.create_token("second", ["monitor"])
-        issued = await admin.create_token("third", ["monitor"])
+        monkeypatch.setattr(wiring, "GRANT_WAIT_S", 0)
+        monkeypatch.setattr(sender.Sender, "_send", lambda *_: asyncio.Event().wait())
+        issued = await admin.create_token("second", ["monitor"])
+        assert issued.token.id not in (await cluster.state(1)).access.tokens
         assert await who(cluster, 1, issued.secret) == ["monitor"]
 
 

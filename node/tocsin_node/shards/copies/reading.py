@@ -1,7 +1,8 @@
-"""Reads the copy that a shard holds, page by page."""
+"""Reads the copied tables of any shard, page by page."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -12,7 +13,7 @@ from tocsin_node.core.rules.copies import TABLES, decode_row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.shards.copies.editions import EMPTY, Batch, Edition, capture, difference
-from tocsin_node.shards.procedures import Peers, Procedure
+from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers, Procedure
 
 
 class PageRequest(msgspec.Struct, frozen=True):
@@ -29,24 +30,39 @@ READ_COPY = Procedure("ReadCopy", PageRequest, Page)
 
 
 class Pages:
-    """Serves `READ_COPY`. Equal revisions give equal pages, so readers can share them."""
+    """Serves `READ_COPY`. Equal revisions give equal pages, so readers can share them.
 
-    def __init__(self, replica: Replica) -> None:
+    Args:
+        latest: at home, returns the newest edition.
+    """
+
+    def __init__(self, replica: Replica, latest: Callable[[], Edition] | None = None) -> None:
         self._replica = replica
+        self._latest = latest
         self._kept: tuple[int, list[Batch]] | None = None  # by revision, until read to the end
 
     async def read(self, request: PageRequest) -> Page:
+        edition = None
+        if self._latest is not None:
+            await self._replica.engine.read_barrier(timeout=CALL_TIMEOUT_S)
+            edition = self._latest()
         state = self._replica.state
-        copied = state.sharding.copied
+        copied = edition.copied if edition else state.sharding.copied
         if request.number < 0:
             return Page(copied)
         if request.number and self._kept is not None and self._kept[0] == copied.revision:
             pages = self._kept[1]
         else:
-            pages = await difference(EMPTY, capture(state), TimeSlice(self._replica.clock))
+            tables = edition.tables if edition else capture(state)
+            pages = await difference(EMPTY, tables, TimeSlice(self._replica.clock))
         more = request.number + 1 < len(pages)
         self._kept = (copied.revision, pages) if more else None
         return Page(copied, pages[request.number] if request.number < len(pages) else (), more)
+
+
+async def read_version(peers: Peers, shard: int, timeout_s: float) -> int:
+    page = await peers.call(shard, READ_COPY, PageRequest(-1), timeout_s=timeout_s)
+    return page.copied.version
 
 
 async def read_edition(peers: Peers, shard: int) -> Edition:

@@ -1,4 +1,7 @@
-"""The loop of a shard's leader that looks for a newer copy until the home shard has answered."""
+"""The loop of a shard's leader that looks for a newer copy until the home shard has answered.
+
+It reads the copy itself, because home may take seconds to notice that a shard is back.
+"""
 
 from __future__ import annotations
 
@@ -6,31 +9,22 @@ import asyncio
 import contextlib
 import logging
 
-import msgspec
-
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import CopyChecked
+from tocsin_node.core.sharding import HOME
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.shards.copies.editions import capture, commands, difference
-from tocsin_node.shards.copies.reading import READ_COPY, PageRequest, read_edition
-from tocsin_node.shards.procedures import Peers, Procedure
+from tocsin_node.shards.copies.reading import read_edition, read_version
+from tocsin_node.shards.procedures import Peers
 
 ASK_TIMEOUT_S = 2.0
 AGAIN_MS = 5_000  # while home does not answer
+TRIES_MAX = 3  # home may be sending at the same time
 
 log = logging.getLogger(__name__)
-
-
-class RefreshRequest(msgspec.Struct, frozen=True):
-    shard: int
-    timeout_s: float
-
-
-# Asks home whether the shard has applied everything that home had committed before the call.
-REFRESH_COPY = Procedure("RefreshCopy", RefreshRequest, bool)
 
 
 class Receiver(LeaderLoop):
@@ -44,7 +38,7 @@ class Receiver(LeaderLoop):
         self._checked = asyncio.Event()
         self._asking = asyncio.Lock()
         self._asked_count = 0
-        self._answered = False
+        self._is_current = False  # by the last request
 
     async def checked(self, timeout_s: float) -> None:
         """Waits until this term's leader has looked for a newer copy."""
@@ -58,15 +52,12 @@ class Receiver(LeaderLoop):
     async def refresh(self, timeout_s: float) -> bool:
         """Takes what home has committed; False if home does not answer. Callers share requests."""
         seen = self._asked_count
-        with contextlib.suppress(TimeoutError, RequestError):
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(timeout_s, ASK_TIMEOUT_S)), self._asking:
-                if self._asked_count == seen or not self._answered:
-                    self._asked_count, self._answered = self._asked_count + 1, False
-                    request = RefreshRequest(self._replica.config.shard_id, ASK_TIMEOUT_S)
-                    self._answered = await self._peers.call(
-                        0, REFRESH_COPY, request, timeout_s=ASK_TIMEOUT_S
-                    )
-                return self._answered
+                if self._asked_count == seen or not self._is_current:
+                    self._asked_count, self._is_current = self._asked_count + 1, False
+                    self._is_current = await self._take_from_home()
+                return self._is_current
         return False
 
     def _on_start(self) -> None:
@@ -78,9 +69,9 @@ class Receiver(LeaderLoop):
     async def _pass(self) -> None:
         survey = spawn(self._newest_sibling(), "asking other shards for their copies")
         try:
-            is_current = await self.refresh(ASK_TIMEOUT_S)
-            if not is_current and (sibling := await survey) is not None:
-                await self._take(sibling)
+            is_current = await self._take_from_home()
+            if not is_current:
+                await self._take(*await survey)
         finally:
             survey.cancel()
         if not self._checked.is_set():
@@ -90,32 +81,44 @@ class Receiver(LeaderLoop):
             self._checked.set()
         await self._wake.wait(None if is_current else AGAIN_MS)
 
-    async def _newest_sibling(self) -> int | None:
-        """The shard with the newest copy, if that is newer than this shard's."""
+    async def _take_from_home(self) -> bool:
+        version = await self._version_of(HOME)
+        return version > 0 and await self._take(version, HOME)
+
+    async def _newest_sibling(self) -> tuple[int, int]:
+        """Its version and id."""
         sharding = self._replica.state.sharding
+        siblings = [each.id for each in sharding.live() if each.id not in (HOME, sharding.shard_id)]
+        versions = await asyncio.gather(*map(self._version_of, siblings))
+        return max(zip(versions, siblings, strict=True), default=(0, HOME))
 
-        async def version(shard: int) -> tuple[int, int]:
-            with contextlib.suppress(RequestError):
-                page = await self._peers.call(
-                    shard, READ_COPY, PageRequest(-1), timeout_s=ASK_TIMEOUT_S
-                )
-                return page.copied.version, shard
-            return 0, shard
-
-        siblings = [each.id for each in sharding.live() if each.id not in (0, sharding.shard_id)]
-        best, shard = max(await asyncio.gather(*map(version, siblings)), default=(0, 0))
-        own = self._replica.state.sharding.copied
-        return shard if best > own.version and best >= own.newest else None
-
-    async def _take(self, sibling: int) -> None:
+    async def _version_of(self, shard: int) -> int:
+        """0 if it does not answer."""
         try:
-            theirs = await read_edition(self._peers, sibling)
-            state = self._replica.state
-            revision, own = state.sharding.copied.revision, capture(state)
+            return await read_version(self._peers, shard, ASK_TIMEOUT_S)
+        except RequestError:
+            return 0
+
+    async def _take(self, version: int, shard: int) -> bool:
+        """Brings this shard's copy to at least a version that another shard has reported."""
+        for _ in range(TRIES_MAX):
+            if self._replica.state.sharding.copied.version >= version:
+                return True
+            try:
+                await self._copy(shard)
+            except Refused:
+                continue
+            except RequestError as error:
+                if error.reason != "STALE_PLAN":
+                    log.warning("cannot read the shared state of shard %d: %s", shard, error)
+                    break
+        return self._replica.state.sharding.copied.version >= version
+
+    async def _copy(self, shard: int) -> None:
+        theirs = await read_edition(self._peers, shard)
+        state = self._replica.state
+        copied, own = state.sharding.copied, capture(state)
+        if copied.version < theirs.copied.version:
             batches = await difference(own, theirs.tables, TimeSlice(self._replica.clock))
-            for command in commands(batches, revision=revision, source=theirs.copied):
+            for command in commands(batches, revision=copied.revision, source=theirs.copied):
                 await self._replica.execute(command, reserved=True)
-        except (RequestError, Refused) as error:
-            log.warning("cannot take the copy of shard %d: %s", sibling, error)
-        else:
-            log.info("took newer shared state from shard %d", sibling)

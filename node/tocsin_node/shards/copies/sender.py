@@ -24,6 +24,7 @@ from tocsin_node.shards.procedures import Peers
 
 RECHECK_MS = 5_000  # finds a change whose rule did not wake the loop
 RETRY_MS = 500
+CONFLICT_MS = 50
 ALARM_AFTER_MS = 10_000
 
 log = logging.getLogger(__name__)
@@ -74,9 +75,7 @@ class Sender(LeaderLoop):
         Raises:
             OutcomeUnknown: this node does not lead the home shard, or no longer does.
         """
-        self._require_running()
-        self._publish()
-        version, targets = self._latest.copied.version, self._targets
+        version, targets = self.latest().copied.version, self._targets
         wanted = [each for each in (targets if shards is None else shards) if each]
         since_ms = self._replica.clock.elapsed_ms() - timeout_s * 1_000 if skip_stalled else None
 
@@ -96,6 +95,12 @@ class Sender(LeaderLoop):
                     await self._progress.wait()
                     self._require_running(targets)
         return sorted(behind() + unknown)
+
+    def latest(self) -> Edition:
+        """What this node has applied. Raises as `confirm`."""
+        self._require_running()
+        self._publish()
+        return self._latest
 
     def _require_running(self, targets: dict[int, _Target] | None = None) -> None:
         if self._loop is None or (targets is not None and targets is not self._targets):
@@ -131,7 +136,7 @@ class Sender(LeaderLoop):
         tables = capture(state, self._latest.tables)
         if all(rows is self._latest.tables[name] for name, rows in tables.items()):
             return
-        self._latest = Edition(Copied(version=state.index, newest=state.index), tables)
+        self._latest = Edition(Copied(state.index, state.index, state.index), tables)
         for shard in others:
             if (target := self._targets.get(shard)) is None:
                 target = self._targets[shard] = _Target()
@@ -150,8 +155,11 @@ class Sender(LeaderLoop):
             try:
                 await self._send(shard, target)
             except RequestError as error:
+                if error.reason == "STALE_PLAN":  # the shard has fetched a copy itself
+                    await target.wake.wait(CONFLICT_MS)
+                    continue
                 is_active = any(each.id == shard for each in self._replica.state.sharding.active())
-                if is_active and not target.failed and error.reason != "STALE_PLAN":
+                if is_active and not target.failed:
                     log.warning("cannot copy shared state to shard %d: %s", shard, error.message)
                     target.failed = True
                 await target.wake.wait(RETRY_MS)

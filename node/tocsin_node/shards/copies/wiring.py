@@ -8,9 +8,9 @@ from tocsin_node.admission import RequestError
 from tocsin_node.group import RaftGroup
 from tocsin_node.raft.errors import OutcomeUnknown
 from tocsin_node.shards.copies.reading import READ_COPY, Pages
-from tocsin_node.shards.copies.receiver import REFRESH_COPY, Receiver, RefreshRequest
+from tocsin_node.shards.copies.receiver import Receiver
 from tocsin_node.shards.copies.sender import Sender
-from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers, Procedures
+from tocsin_node.shards.procedures import Peers, Procedures
 
 GRANT_WAIT_S = 2.5  # outlasts an election
 REVOCATION_WAIT_S = 5.0
@@ -20,14 +20,12 @@ class Copies:
     """Home's leader sends, and the leaders of the other shards receive."""
 
     def __init__(self, group: RaftGroup, peers: Peers, procedures: Procedures) -> None:
-        self._replica = replica = group.replica
+        replica = group.replica
         self._sender = Sender(replica, peers)
         self.receiver = Receiver(replica, peers) if replica.config.shard_id else None
         group.leadership.add(self.receiver or self._sender)
-        if self.receiver is None:
-            procedures.add(REFRESH_COPY, self._refresh)
-        else:
-            procedures.add(READ_COPY, Pages(replica).read)
+        pages = Pages(replica, None if self.receiver else self._sender.latest)
+        procedures.add(READ_COPY, pages.read)
 
     async def behind(self, *shards: int, timeout_s: float) -> list[int]:
         """On home's leader: waits until shards, by default all, have applied what home has.
@@ -55,8 +53,3 @@ class Copies:
                 "access; the home shard keeps sending it: see tocsin shard list",
                 detail={"shards": ",".join(map(str, missing))},
             )
-
-    async def _refresh(self, request: RefreshRequest) -> bool:
-        timeout_s = min(request.timeout_s, CALL_TIMEOUT_S)
-        await self._replica.engine.read_barrier(timeout=timeout_s)
-        return not await self.behind(request.shard, timeout_s=timeout_s)
