@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import enum
 from collections.abc import Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
 
-from tocsin._transport import partial
+# Collects the shards that calls leave out. None while results must be complete.
+_missing: ContextVar[set[int] | None] = ContextVar("missing", default=None)
 
 
 class ShardState(enum.StrEnum):
@@ -123,5 +125,8 @@ def allow_partial() -> Iterator[set[int]]:
         (['default/report'], set())
     """
     missing: set[int] = set()
-    with partial.collecting(missing):
+    previous = _missing.set(missing)
+    try:
         yield missing
+    finally:
+        _missing.reset(previous)

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from contextvars import ContextVar
 from typing import Any
 
 from tocsin._transport.search import headers
+from tocsin.shards import _missing
 
 ALLOW_PARTIAL = "tocsin-allow-partial"
 MISSING_SHARDS = "tocsin-missing-shards"  # in a response: ids, separated by commas
-
-_missing: ContextVar[set[int] | None] = ContextVar("missing", default=None)
 
 
 @contextlib.contextmanager

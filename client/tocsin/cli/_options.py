@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 
+from tocsin import shards
 from tocsin._specs.times import show_local
 from tocsin.cli._values import BOUND, DURATION, END_OF_DAY
 
@@ -169,10 +171,7 @@ def partial_option(function: Function) -> Function:
 
     @functools.wraps(function)
     def command(*args: Any, allow_partial: bool, **kwargs: Any) -> None:
-        from tocsin._transport import partial  # noqa: PLC0415 - loads gRPC
-
-        missing: set[int] = set()
-        with partial.collecting(missing if allow_partial else None):
+        with shards.allow_partial() if allow_partial else nullcontext(set[int]()) as missing:
             function(*args, **kwargs)
         for shard in sorted(missing):
             click.echo(f"partial result: shard {shard} did not answer", err=True)
