@@ -69,6 +69,23 @@ async def test_founding_resumes_under_a_new_leader_and_ends_with_the_access_rule
             await cluster.servers["n1", 0].shards.lifecycle.host.prepare(folders.Plan(1, offset))
 
 
+async def test_the_client_waits_out_the_restart_of_a_sole_node(tmp_path):
+    async with hosts(tmp_path, 1) as cluster:
+        client, cluster.held = cluster.client, {("n1", 1)}
+        await cluster.whole()
+        sent, call = [], client._pool.call
+
+        async def note(method, request, *, within, **options):
+            sent.append((getattr(request, "id", 0), within))
+            if sent[-1][0]:
+                cluster.held = set()
+            return await call(method, request, within=within, **options)
+
+        client._pool.call = note
+        await client.add_shard(port_offset=cluster.free_offset(), wait_s=600)
+        assert min(within for shard, within in sent if shard) > client.timeout
+
+
 async def test_a_shard_that_is_stuck_in_founding_can_be_removed(tmp_path):
     async with hosts(tmp_path, 1) as cluster:
         client, offset = cluster.client, cluster.free_offset()

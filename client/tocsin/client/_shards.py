@@ -56,7 +56,9 @@ class ShardCalls(ServiceCalls):
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + wait_s
         while True:
-            added = await self._pool.call(lambda s: s.shards.AddShard, request, within=self.timeout)
+            # The first shard restarts each node, and a sole node answers nothing meanwhile.
+            within = max(self.timeout, deadline_s - loop.time()) if request.id else self.timeout
+            added = await self._pool.call(lambda s: s.shards.AddShard, request, within=within)
             shard = from_shard(added.shard)
             if shard.state is not ShardState.FOUNDING or loop.time() >= deadline_s:
                 return shard

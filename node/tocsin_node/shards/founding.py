@@ -81,8 +81,8 @@ class Founding(LeaderLoop):
         committed = await engine.read_barrier()
         hosts = await ask_members(self._peers, list(engine.members), INSPECT_HOST, shard.id)
         await self._supervise(hosts, committed)
-        known = (host.founders for host in hosts.values() if host.founders)
-        plan = Plan(shard.id, shard.port_offset, next(known, None) or self._voters())
+        known = [host.founders for host in hosts.values() if host.founders]
+        plan = Plan(shard.id, shard.port_offset, known[0] if known else self._voters())
         lacking = [member for member, host in hosts.items() if host.founders is None]
         if await ask_members(self._peers, lacking, PREPARE_HOST, plan):
             raise _Waiting("its processes are starting")
