@@ -6,37 +6,29 @@ import contextlib
 import yaml
 
 from tests.support.api import DEADLINE_S, config, until
-from tests.support.raft import free_address
 from tests.support.shards import free_offset
 from tocsin import ApiError, AsyncClient
 from tocsin._private_file import write_private
-from tocsin._transport.addresses import shift_port
 from tocsin_node.config import load
 from tocsin_node.raft.errors import NodeRemoved
+from tocsin_node.runtime.ports import PORTS
 from tocsin_node.security import certs
 from tocsin_node.security.provision import ADMIN_FILE
 from tocsin_node.server import Server
-from tocsin_node.shards import folders, ports
+from tocsin_node.shards import folders
 from tocsin_node.shards.startup import check_shard_start
 
 
-def node_entry(offsets):
-    """Addresses that are also free at each of the offsets."""
-    found = {}
-    while len(found) < 2:
-        address = free_address()
-        if all(map(is_free, (shift_port(address, offset) for offset in offsets))):
-            found["api" if found else "raft"] = address
-    return found
-
-
-def is_free(address):
-    return not ports.unusable([address])
+def free_address_at(offsets):
+    """An address that is also free at each of the offsets."""
+    bases = [f"127.0.0.1:{PORTS.start + offset}" for offset in offsets]
+    return f"127.0.0.1:{PORTS.start + free_offset(bases)}"
 
 
 def admit(path, node_id, offsets):
     """Issues a new member's certificate, and returns its own cluster file and its addresses."""
-    document, addresses = yaml.safe_load(path.read_text()), node_entry(offsets)
+    document = yaml.safe_load(path.read_text())
+    addresses = {listener: free_address_at(offsets) for listener in ("raft", "api")}
     document["nodes"].append({"id": node_id, "added": True, **addresses})
     own = path.with_name(f"{node_id}.yaml")
     own.write_text(yaml.safe_dump(document))
