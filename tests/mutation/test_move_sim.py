@@ -5,6 +5,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.shards.move_sim.simulation import Violation, play
 from tocsin_node.core.moving import arrivals, departures
+from tocsin_node.core.rules import placement
 from tocsin_node.core.transfer import installing
 from tocsin_node.shards.moving.driver import Driver
 
@@ -30,6 +31,13 @@ MUTATIONS = (
         departures.abort,
         "departure.step not in ABORTABLE",
         "departure.step not in (*ABORTABLE, Step.RELEASED)",
+        noticed_by=_by("one owner", "every job fires again"),
+    ),
+    Mutation(
+        "a late adoption takes back a released namespace",
+        placement.adopt_namespace,
+        "namespace in sharding.ownership",
+        "sharding.owns(namespace)",
         noticed_by=_by("one owner"),
     ),
     Mutation(
@@ -37,7 +45,7 @@ MUTATIONS = (
         departures.begin,
         "last.epoch >= command.epoch",
         "last.epoch == command.epoch",
-        noticed_by=_by("every move ends", "one owner", "no leftovers"),
+        noticed_by=_by("every move ends", "one decision", "one owner", "no leftovers"),
     ),
     Mutation(
         "the target keeps its own log index",
@@ -54,11 +62,11 @@ MUTATIONS = (
         noticed_by=_by("time rises"),
     ),
     Mutation(
-        "a namespace is sealed without having been frozen",
+        "a sealed namespace keeps running",
         departures.advance,
         "_set_phase(state, departure, Phase.SEALED)",
         "_set_phase(state, departure, Phase.ACTIVE)",
-        noticed_by=_by("one outcome", "nothing is lost", "every run ends", "numbers rise"),
+        noticed_by=_by("one outcome", "nothing is lost", "every run ends", "numbers rise", "time"),
     ),
     Mutation(
         "an aborted move is not discarded",

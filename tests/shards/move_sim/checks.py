@@ -17,7 +17,8 @@ class Checks:
 
     def __init__(self, sim):
         self.sim = sim
-        self.newest = {}  # by namespace: the shard, index and time of the last token, uid or etag
+        self.newest = {}  # by namespace: the last token, uid or etag, with its shard
+        self.owned_until_ms = {}  # by namespace: the time of the last entry of an owner
         self.versions = {}  # by job
         self.decided = defaultdict(list)  # nominal times by job
         self.ends = {}  # by run; None while it has not ended
@@ -29,6 +30,10 @@ class Checks:
             for namespace in NAMESPACES:
                 owners = self.owners(namespace)
                 assert len(owners) <= 1, f"one owner: {namespace} is in shards {owners}"
+        for namespace in filter(group.state.sharding.owns, group.state.sharding.ownership):
+            back_ms = self.owned_until_ms.get(namespace, 0) - group.state.time_ms
+            assert back_ms <= 0, f"time rises: it went back by {back_ms} ms for {namespace}"
+            self.owned_until_ms[namespace] = group.state.time_ms
         for command, result in zip(commands, results, strict=True):
             self.sim.trace(group, command, result)
             if isinstance(result, Applied):
@@ -67,12 +72,11 @@ class Checks:
                 times += _nominal_times(job, decision.first_ms - 1, last_ms)
 
     def _rises(self, group, name, number):
-        namespace, time_ms = namespace_of(name), group.state.time_ms
-        shard, last, last_ms = self.newest.get(namespace, (group.id, 0, 0))
+        namespace = namespace_of(name)
+        shard, last = self.newest.get(namespace, (group.id, 0))
         rises = number >= last if shard == group.id else number > last
         assert rises, f"numbers rise: {name} got {number} after {last}"
-        assert time_ms >= last_ms, f"time rises: it went back by {last_ms - time_ms} ms for {name}"
-        self.newest[namespace] = group.id, number, time_ms
+        self.newest[namespace] = group.id, number
 
     def moves_have_ended(self):
         departures = filter(None, (group.state.moves.departure for group in self.sim.groups))

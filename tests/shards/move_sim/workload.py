@@ -35,17 +35,21 @@ class Workload:
         self.create(home, "a")
         for namespace in NAMESPACES[1:]:
             placing = c.PlaceNamespace(namespace, self.rng.choice(SHARDS))
-            home.propose(placing).add_done_callback(self._adopt)
+            home.propose(placing).add_done_callback(self._placed)
         for group in self.sim.groups:
             self.sim.later(self.rng.random(), self._tick, group)
 
-    def _adopt(self, placed):
-        placement = placed.result().value
-        adopting = c.AdoptNamespace(placement.namespace, placement.epoch)
-        self.sim.later(
-            self.rng.choice((0, 0, 5)), self.sim.network.send, 0, placement.shard, adopting
-        )
+    def _placed(self, placing):
+        placement = placing.result().value
+        self.sim.later(self.rng.choice((0, 0, 0, 5)), self._adopt, placement)
         self.sim.later(0.2, self.create, self.sim.groups[placement.shard], placement.namespace)
+
+    def _adopt(self, placement):
+        """Repeated until it has arrived, as by each write to the namespace."""
+        adopting = c.AdoptNamespace(placement.namespace, placement.epoch)
+        self.sim.network.send(0, placement.shard, adopting)
+        if placement.namespace not in self.sim.groups[placement.shard].state.sharding.ownership:
+            self.sim.later(1, self._adopt, placement)
 
     def _propose(self, group, command):
         if group.leader is not None:
