@@ -87,10 +87,14 @@ def find(settings: Settings, namespaces: Sequence[str]) -> None:
     """
     with settings.client() as client:
         owners = _owners(client, namespaces)
+    columns: list[Column[str]] = [
+        Column("NAMESPACE", str),
+        Column("SHARD", lambda name: str(owners[name])),
+    ]
     _output.show_list(
         settings,
         list(owners),
-        [Column("NAMESPACE", str), Column("SHARD", lambda name: str(owners[name]))],
+        columns,
         to_json=lambda name: {"namespace": name, "shard": owners[name]},
         name=lambda name: str(owners[name]),
         empty="",

@@ -261,7 +261,7 @@ class GrpcPeers:
     async def _ask_leader(self, envelope: _Envelope, timeout_s: float) -> bytes:
         own_id, leader_id = self._leadership.node_id, self._leadership.leader_id
         addresses = self.addresses(envelope.shard)
-        if envelope.forwarded or leader_id == own_id or leader_id not in addresses:
+        if envelope.forwarded or not leader_id or leader_id == own_id or leader_id not in addresses:
             raise RequestError("NO_LEADER", f"node {own_id} has no leader")
         data = self._envelope(
             leader_id, envelope.shard, envelope.procedure, envelope.body, forwarded=True
