@@ -81,8 +81,10 @@ def _purge(state: State, namespace: str) -> None:
 
 
 def _settle_home(state: State, settlement: Settlement) -> None:
-    for record in (*settlement.shards.values(), *settlement.directory.values()):
-        state.sharding.put(record)
+    for shard in settlement.shards.values():
+        state.sharding.put(shard)
+    for placement in settlement.directory.values():
+        state.sharding.put(placement)
     state.moves.exclusive = None
     if (move := state.moves.unfinished()) is not None:
         placements = map(settlement.directory.get, move.namespaces)
