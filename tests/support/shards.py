@@ -12,7 +12,6 @@ from tocsin_node.core.command import (
     AddShard,
     AdoptNamespace,
     PlaceNamespace,
-    SetShards,
     SetShardState,
 )
 from tocsin_node.core.sharding import ShardState
@@ -80,7 +79,7 @@ class Sharded:
         await self.execute(0, SetShardState(shard, ShardState.ACTIVE))
         listed = tuple((await self.state()).sharding.shards.values())
         for other in self.shards.keys() - {0}:
-            await self.execute(other, SetShards(listed))
+            await (await self.leader(other)).shards.copies.receiver.refresh(DEADLINE_S)
         await until(lambda: all(self._knows(server, listed) for server in self.servers()))
         return shard
 

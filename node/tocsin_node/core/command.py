@@ -32,7 +32,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.sharding import Shard, ShardState
+from tocsin_node.core.sharding import ShardState
 
 SCHEMA = 6  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
@@ -781,12 +781,6 @@ class FoundShard(ShardCommand, frozen=True, tag=132):
     port_offset: int
 
 
-class SetShards(ShardCommand, frozen=True, tag=133):
-    """Copies the list of shards from home."""
-
-    shards: tuple[Shard, ...]
-
-
 class RecordOldWorkers(ShardCommand, frozen=True, tag=180):
     """Notes at home that workers which do not know shards serve these queues."""
 
@@ -1000,7 +994,6 @@ AnyCommand = (
     | AdoptNamespace
     | CloseQueue
     | OpenQueue
-    | SetShards
     | BeginExclusive
     | EndExclusive
     | BeginMove

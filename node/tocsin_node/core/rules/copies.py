@@ -13,11 +13,11 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token
-from tocsin_node.core.command import CopyChecked, CopyRows, SetShards
+from tocsin_node.core.command import CopyChecked, CopyRows
 from tocsin_node.core.model import ScopeKind, ScopeLimits
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.limits import put_settings
-from tocsin_node.core.rules.shards import set_shards
+from tocsin_node.core.rules.shards import merge_shard
 from tocsin_node.core.sharding import Anchor, Placement, Shard
 from tocsin_node.core.store.state import State
 
@@ -58,10 +58,6 @@ def _put_session(state: State, session: SignInSession) -> None:
     state.access.sign_ins.put_session(session)
 
 
-def _put_shard(state: State, shard: Shard) -> None:
-    set_shards(state, SetShards((shard,)))
-
-
 def _queues(state: State) -> dict[str, ScopeLimits]:
     """The settings of the queues. Each shard has its own buckets."""
     gates = (gate for gate in state.gates.values() if gate.kind is ScopeKind.QUEUE)
@@ -85,7 +81,7 @@ _TABLES = (
         "shards",
         Shard,
         lambda state: {str(key): each for key, each in state.sharding.shards.items()},
-        _put_shard,
+        merge_shard,
         lambda state, key: None,  # A removed shard keeps its record.
     ),
     Table(

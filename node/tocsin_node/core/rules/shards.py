@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core.command import AddShard, FoundShard, SetShards, SetShardState
+from tocsin_node.core.command import AddShard, FoundShard, SetShardState
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import anchors, exclusive
 from tocsin_node.core.sharding import HOME, SHARDS_MAX, Shard, ShardState
@@ -67,10 +67,8 @@ def found_shard(state: State, command: FoundShard) -> Result:
     return Applied()
 
 
-def set_shards(state: State, command: SetShards) -> Result:
-    """Merges a copy of the list, so that a late one undoes nothing."""
-    for shard in command.shards:
-        known = state.sharding.shards.get(shard.id)
-        if known is None or _ORDER.index(known.state) < _ORDER.index(shard.state):
-            state.sharding.put(shard)
-    return Applied()
+def merge_shard(state: State, shard: Shard) -> None:
+    """Stores a copy of home's record, unless this shard knows a later state."""
+    known = state.sharding.shards.get(shard.id)
+    if known is None or _ORDER.index(known.state) < _ORDER.index(shard.state):
+        state.sharding.put(shard)
