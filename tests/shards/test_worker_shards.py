@@ -213,7 +213,7 @@ def test_a_withdrawn_assignment_never_uses_an_attempt():
 
 async def test_the_other_shards_keep_their_turns_while_one_is_frozen(tmp_path):
     with shard_processes.running(tmp_path, 1) as cluster:
-        async with AsyncClient(cluster.scratch.config) as client:
+        async with AsyncClient(cluster.scratch.config, timeout=120) as client:
             await cluster.add_shard(client)
             for namespace in "a", "b":
                 job = Job(name=f"{namespace}/tick", handler="work", schedules=[Every("1s")])

@@ -32,7 +32,7 @@ SESSIONS_MAX = 64  # twice the shards that a cluster can have
 
 
 class ShardSessions:
-    """Opens and closes the sessions. The arguments are those of `Session`.
+    """Opens and closes the sessions. Except for `new_pool`, the arguments are those of `Session`.
 
     Attributes:
         sharing: None until the cluster is known to have shards.
@@ -40,7 +40,7 @@ class ShardSessions:
 
     def __init__(
         self,
-        pool: Pool,
+        new_pool: Callable[[], Pool],
         identity: Identity,
         start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
         *,
@@ -48,8 +48,9 @@ class ShardSessions:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.sharing: Sharing | None = None
+        self._new_pool = new_pool
+        self._pool = pool = new_pool()
         self.home = Session(self, HOME, pool, identity, start, clock=clock, lifetime=lifetime)
-        self._pool = pool
         self._identity = identity
         self._start = start
         self._clock = clock
@@ -260,7 +261,7 @@ class ShardSessions:
     async def _locate(self, shard: int, asked: asyncio.Future[None]) -> None:
         """Has the pool learn a shard's own addresses. `asked` is done after the first try."""
         while True:
-            found = await self._directory()
+            found = await _active_shards(self._pool)
             if not asked.done():
                 asked.set_result(None)
             if shard in found:
@@ -271,15 +272,22 @@ class ShardSessions:
         """Lets a worker start while home is down, if it can reach another shard."""
         while True:
             await asyncio.sleep(ASK_AFTER)
-            if self.welcomes:
+            if self.welcomes or self.sharing is not None:
                 return
-            shards = await self._directory()
+            # On home's connection, an answer would keep a failing session from replacing it.
+            pool = self._new_pool()
+            pool.tells = False
+            try:
+                shards = await _active_shards(pool)
+            finally:
+                await pool.close()
             if not self.welcomes:
                 self._learn(shards)
 
-    async def _directory(self) -> list[int]:
-        """The active shards; none if no node answers."""
-        try:
-            return [shard.id for shard in (await self._pool.directory()).shards]
-        except ApiError:
-            return []
+
+async def _active_shards(pool: Pool) -> list[int]:
+    """Empty if no node answers."""
+    try:
+        return [shard.id for shard in (await pool.directory()).shards]
+    except ApiError:
+        return []

@@ -418,7 +418,7 @@ class Worker(Application):
         self._setting = setting or Setting(clock=self._clock)
         clock = self._setting.clock
         identity = self._identity()
-        session = ShardSessions(pool(), identity, self._start, clock=clock, lifetime=lifetime)
+        session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
         # To hand over lists costs a run less than to hand over each for itself.
         ends: Handover[list[Ended]] = Handover(
