@@ -110,12 +110,14 @@ class _Run:
         self.restarts = False  # as a supervisor, after it has stopped
         self._node_id = node_id
         self._link = link
-        self._prefix = "error: " if shard_id is None else f"error: shard {shard_id}: "
+        self._shard_id = shard_id
         self._stop = asyncio.Event()
         self._is_removed = self._hands_over = False
 
     def refuse(self, error: Exception, code: int) -> int:
-        self._report(error, str(error))
+        _print_error(str(error), self._shard_id)
+        if self._link is not None:
+            self._link.report_error(error, removed=isinstance(error, NodeRemoved))
         return code
 
     async def serve(self, config: Config, flag: StartFlag, *, rejoin: bool) -> None:
@@ -184,7 +186,7 @@ class _Run:
 
     def _on_fatal(self, error: BaseException) -> None:
         if not isinstance(error, NodeRemoved):
-            self._die(error)
+            _die(error, self._shard_id, self._link)
         self._is_removed = True
         if self._link is not None:
             self._link.report_error(error, removed=True)
@@ -195,19 +197,23 @@ class _Run:
         self._hands_over = not self._stop.is_set()
         self._stop.set()
 
-    def _die(self, error: BaseException) -> NoReturn:
-        """Ends the process where it stands: nothing after a fatal error may be acknowledged."""
-        traceback = None if isinstance(error, OPERATOR_ERRORS) else error
-        log.critical("fatal: %s", error, exc_info=traceback)
-        stopped = "" if isinstance(error, FolderRefused) else "node stopped: "
-        self._report(error, f"{stopped}{error}")
-        logging.shutdown()
-        os._exit(EXIT_FATAL)
 
-    def _report(self, error: BaseException, text: str) -> None:
-        print(f"{self._prefix}{text}", file=sys.stderr, flush=True)
-        if self._link is not None:
-            self._link.report_error(error, removed=isinstance(error, NodeRemoved))
+def _die(
+    error: BaseException, shard_id: int | None = None, link: SupervisorLink | None = None
+) -> NoReturn:
+    """Ends the process where it stands: nothing after a fatal error may still be acknowledged."""
+    log.critical("fatal: %s", error, exc_info=None if isinstance(error, OPERATOR_ERRORS) else error)
+    prefix = "" if isinstance(error, FolderRefused) else "node stopped: "
+    _print_error(f"{prefix}{error}", shard_id)
+    if link is not None:
+        link.report_error(error)
+    logging.shutdown()
+    os._exit(EXIT_FATAL)
+
+
+def _print_error(text: str, shard_id: int | None) -> None:
+    where = "" if shard_id is None else f"shard {shard_id}: "
+    print(f"error: {where}{text}", file=sys.stderr, flush=True)
 
 
 def _record_founding(engine: Engine, config: Config) -> None:

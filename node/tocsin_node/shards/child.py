@@ -12,12 +12,13 @@ import sys
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Sequence
 
+from tocsin_node.clock import HostClock
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.shards.link import Notice, Report, line, messages
 
 RESTART_MIN_S = 0.5
-RESTART_MAX_S = 30.0  # a process that has run for this long restarts without delay again
+RESTART_MAX_S = 30.0  # a process that has run for this long gets the shortest pause again
 
 log = logging.getLogger("tocsin_node.supervisor")
 
@@ -66,9 +67,9 @@ class Child:
                 os.kill(self._process.pid, signal.SIGCONT)
 
     async def _keep(self) -> None:
-        loop, pause_s = asyncio.get_running_loop(), RESTART_MIN_S
+        clock, pause_s = HostClock(), RESTART_MIN_S
         while not self._stopping.is_set():
-            started_s = loop.time()
+            started_ms = clock.elapsed_ms()
             try:
                 self.exit_code = code = await self._run_once()
             except OSError as error:
@@ -88,7 +89,7 @@ class Child:
                 self.problem += "; fix the cause, then restart the node"
                 log.error("shard %d stays down: %s", self.shard_id, self.problem)
                 return
-            if loop.time() - started_s > RESTART_MAX_S:
+            if clock.elapsed_ms() - started_ms > RESTART_MAX_S * 1_000:
                 pause_s = RESTART_MIN_S
             log.warning(
                 "shard %d ended with %s; restarting it in %g s", self.shard_id, how, pause_s

@@ -52,7 +52,7 @@ class Founding(LeaderLoop):
         self._since_s: dict[int, float] = {}
 
     def alarms(self) -> Iterator[str]:
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._replica.clock.elapsed_ms() / 1_000
         for shard_id, reason in self.waiting.items():
             if now_s - self._since_s[shard_id] > ALARM_AFTER_S:
                 yield f"shard {shard_id} is still being added: {reason}; fix that, or remove it"
@@ -66,7 +66,7 @@ class Founding(LeaderLoop):
         self.waiting = {s.id: self.waiting[s.id] for s in founding if s.id in self.waiting}
         for shard in founding if self._host.is_attached else ():
             self._replica.alarms.add("shard_founding", self.alarms, leader_only=True)
-            self._since_s.setdefault(shard.id, asyncio.get_running_loop().time())
+            self._since_s.setdefault(shard.id, self._replica.clock.elapsed_ms() / 1_000)
             try:
                 await self._found(shard)
             except (_Waiting, RequestError, Refused, TransferFailed) as error:

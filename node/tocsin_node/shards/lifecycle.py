@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -84,11 +85,11 @@ class Lifecycle:
         self._replica.require_schema(AddShard.schema)
         shard = self._resumed(request) or await self._record(request, context)
         self._look()
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + min(ADD_WAIT_S, context.timeout_s() / 2)
-        while shard.state is ShardState.FOUNDING and loop.time() < deadline_s:
-            await asyncio.sleep(LOOK_S)
-            shard = self._known(shard.id)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(min(ADD_WAIT_S, context.timeout_s() / 2)):
+                while shard.state is ShardState.FOUNDING:
+                    await asyncio.sleep(LOOK_S)
+                    shard = self._known(shard.id)
         return shard_pb2.AddShardResponse(shard=self._proto(shard))
 
     def _resumed(self, request: shard_pb2.AddShardRequest) -> Shard | None:

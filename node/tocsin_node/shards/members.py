@@ -7,6 +7,7 @@ change completes by itself. A removed node runs its other shards until each has 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Iterable, Mapping
 
 from tocsin.v1 import cluster_pb2
@@ -50,11 +51,11 @@ class Members:
                 obstacles.append(str(error))
         return "; ".join(obstacles)
 
-    async def send(self, shard_id: int, timeout_s: float = CHANGE_TIMEOUT_S) -> str:
+    async def send(self, shard_id: int) -> str:
         """Asks a shard to follow home. Returns why it has not, or an empty string."""
         home = self._replica.engine.members.committed
         try:
-            return await self._peers.call(shard_id, FOLLOW_MEMBERS, home, timeout_s=timeout_s)
+            return await self._peers.call(shard_id, FOLLOW_MEMBERS, home)
         except RequestError as error:
             return error.message
 
@@ -81,18 +82,16 @@ class Members:
                 raise RequestError("QUORUM_AT_RISK", message)
 
     async def complete_removal(self, node_id: str, timeout_s: float) -> None:
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + min(timeout_s - RETRY_S, FOLLOW_WAIT_S)
-
         async def obstacle(shard_id: int) -> str:
             reason = "it did not answer in time"
-            while (left_s := deadline_s - loop.time()) > 0:
-                reason = await self.send(shard_id, left_s) or reason
-                left_s = min(deadline_s - loop.time(), SURVEY_TIMEOUT_S)
-                survey = (await survey_all(self._peers, [shard_id], timeout_s=left_s))[shard_id]
-                if not isinstance(survey, str) and node_id not in survey.members:
-                    return ""
-                await asyncio.sleep(RETRY_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(timeout_s - RETRY_S, FOLLOW_WAIT_S)):
+                    while True:
+                        reason = await self.send(shard_id) or reason
+                        survey = (await survey_all(self._peers, [shard_id]))[shard_id]
+                        if isinstance(survey, Survey) and node_id not in survey.members:
+                            return ""
+                        await asyncio.sleep(RETRY_S)
             return f"shard {shard_id} ({reason})"
 
         if behind := list(filter(None, await asyncio.gather(*map(obstacle, self._others())))):

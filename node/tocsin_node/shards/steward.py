@@ -38,7 +38,7 @@ class Steward(LeaderLoop):
         self._problems: dict[int, tuple[str, float]] = {}  # by shard: what, and since when
 
     def alarms(self) -> Iterator[str]:
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._replica.clock.elapsed_ms() / 1_000
         for problem, since_s in self._problems.values():
             if now_s - since_s > ALARM_AFTER_S:
                 yield problem
@@ -66,7 +66,7 @@ class Steward(LeaderLoop):
         self._replica.alarms.add("shard", self.alarms, leader_only=True)
         surveys = await survey_all(self._peers, live)
         problems = await asyncio.gather(*(self._correct(*each) for each in surveys.items()))
-        now_s, active = asyncio.get_running_loop().time(), self._active()
+        now_s, active = self._replica.clock.elapsed_ms() / 1_000, self._active()
         self._problems = {
             shard_id: (problem, self._problems.get(shard_id, ("", now_s))[1])
             for shard_id, problem in zip(live, problems, strict=True)
