@@ -38,11 +38,13 @@ class Checks:
             self.sim.trace(group, command, result)
             if isinstance(result, Applied):
                 self._applied(group, command, result.value)
-        for name, run in group.state.changed_runs.items():
-            if run is not None:
-                end = (run.state, run.end_index) if run.end_time_ms else None
-                assert self.ends.get(name) in (None, end), f"one outcome: {name} ended twice"
-                self.ends[name] = end
+        for run in filter(None, group.state.changed_runs.values()):
+            self._saw(run)
+
+    def _saw(self, run):
+        end = (run.state, run.end_index) if run.end_time_ms else None
+        assert self.ends.get(run.name) in (None, end), f"one outcome: {run.name} ended twice"
+        self.ends[run.name] = end
 
     def owners(self, namespace):
         """A sealed namespace counts, because an abort would make it active."""
@@ -61,6 +63,8 @@ class Checks:
         elif isinstance(command, c.CreateJob | c.UpdateJob):
             self._rises(group, command.name, value.version)
             self.versions[command.name] = value.uid, value.version
+        elif isinstance(command, c.Complete) and value.end_time_ms:
+            self._saw(value)  # its own entry may already have evicted it
         elif isinstance(command, c.AbortDeparture):
             self.aborted.add(command.epoch)
         if isinstance(command, c.Fire | c.UpdateJob):
