@@ -52,7 +52,11 @@ async def test_founding_resumes_under_a_new_leader_and_ends_with_the_access_rule
         await until(lambda: ("n1", 1) in cluster.servers)
         with pytest.raises(FailedPrecondition, match=f"already has the port offset {offset}"):
             await client.add_shard(port_offset=offset + 1)
-        assert [bool(each.error) for each in await client.list_shards()] == [False, True]
+
+        async def is_marked():
+            return [bool(each.error) for each in await client.list_shards()] == [False, True]
+
+        await eventually(is_marked)
 
         await client.transfer_leadership()
         cluster.held = set()
