@@ -7,15 +7,18 @@ The process also keeps the UDP port of the same number, so that concurrent calle
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import secrets
 import socket
 from collections import deque
+from collections.abc import Sequence
 
 PORTS = range(10_000, 30_000)
 RESERVED_MAX = 64  # each costs a file descriptor; the oldest is released first
 TRIES_MAX = 1_000
+EPHEMERAL_FIRST = 32_768
 
 _reserved: deque[int] = deque()
 
@@ -23,9 +26,29 @@ _reserved: deque[int] = deque()
 def free_ports(count: int) -> list[int]:
     """Returns distinct TCP ports that are unused on 127.0.0.1."""
     ports = [_reserve() for _ in range(count)]
+    _release_oldest()
+    return ports
+
+
+def free_offset(ports: Sequence[int]) -> int:
+    """Returns an offset at which all of the ports are unused on 127.0.0.1, for a new shard."""
+    for _ in range(TRIES_MAX):
+        offset = 1 + secrets.randbelow(EPHEMERAL_FIRST - 1 - min(max(ports), PORTS.stop))
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            markers = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in ports]
+            for marker, port in zip(markers, ports, strict=True):
+                marker.bind(("127.0.0.1", port + offset))
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port + offset))
+            _reserved.extend(marker.detach() for marker in markers)
+            _release_oldest()
+            return offset
+    raise OSError(errno.EADDRINUSE, "no free port offset")
+
+
+def _release_oldest() -> None:
     while len(_reserved) > RESERVED_MAX:
         os.close(_reserved.popleft())
-    return ports
 
 
 def _reserve() -> int:

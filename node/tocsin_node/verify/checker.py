@@ -14,7 +14,7 @@ from datetime import datetime
 from itertools import pairwise
 
 from tocsin.types import AttemptOutcome, OccurrenceOutcome, OccurrenceRange, Run, RunState
-from tocsin_node.core.model import utc_name
+from tocsin_node.core.model import namespace_of, utc_name
 from tocsin_node.schedule import Timetable
 from tocsin_node.verify import linear
 from tocsin_node.verify.history import (
@@ -25,6 +25,7 @@ from tocsin_node.verify.history import (
     Misfire,
     Operation,
     Overlap,
+    Replicas,
 )
 
 
@@ -349,9 +350,18 @@ def reads_see_writes(history: History) -> Iterator[str]:
 
 def log_goes_on(history: History) -> Iterator[str]:
     """A write that follows an acknowledged write comes after it in the log."""
+    # Indexes of different shards cannot be compared, but a namespace's rise across its moves.
+    by_namespace: dict[str, list[Operation]] = defaultdict(list)
+    for op in history.operations:
+        by_namespace[namespace_of(op.job)].append(op)
+    for operations in by_namespace.values():
+        yield from _indexes_out_of_order(operations)
+
+
+def _indexes_out_of_order(operations: Sequence[Operation]) -> Iterator[str]:
     written = [
         (op.start_ms, op.end_ms, op.log_index, op)
-        for op in history.operations
+        for op in operations
         if op.verb in ("create", "apply") and op.log_index and op.end_ms is not None
     ]
     acknowledged = sorted(written, key=lambda each: each[1])
@@ -410,10 +420,15 @@ def _crowding(name: str, limit: int, executions: Sequence[Execution]) -> Iterato
 
 def replicas_agree(history: History) -> Iterator[str]:
     """Every running replica reaches the leader's state (--live: log index)."""
-    if history.replicas is None:
-        return
-    leader, required = history.replicas.leader, history.replicas.required_index
-    for each in history.replicas.states:
+    if history.replicas is not None:
+        yield from _disagreements(history.replicas)
+    for shard, replicas in history.shard_replicas.items():
+        yield from (f"shard {shard}: {what}" for what in _disagreements(replicas))
+
+
+def _disagreements(replicas: Replicas) -> Iterator[str]:
+    leader, required = replicas.leader, replicas.required_index
+    for each in replicas.states:
         if each.index is None:
             yield f"{each.node_id} is running but did not return its state: {each.error}"
         elif each.index < required:

@@ -41,6 +41,7 @@ class Cluster(Scratch):
         relayed: whether the nodes reach each other through links that can be cut.
         small_disks: whether each node's data is on a small file system, which is gone with the
             node, since only its process sees it.
+        secured: whether it uses TLS and tokens.
     """
 
     def __init__(
@@ -53,13 +54,14 @@ class Cluster(Scratch):
         bent: Iterable[str] = (),
         relayed: bool = False,
         small_disks: bool = False,
+        secured: bool = False,
     ) -> None:
-        super().__init__(folder, node_ids, settings)
+        super().__init__(folder, node_ids, settings, secured=secured)
         self.faults: list[Fault] = []
         self.target_file = folder / "target.sqlite"
         self.address = address or str(self.config)
         self.queue = "default"  # from which its workers take
-        self.client = AsyncClient(self.address, timeout=10)
+        self.client = AsyncClient(self.address, timeout=10, credentials=self.credentials)
         self.orders: dict[str, preload.Orders] = {}
         self.relay: Relay | None = None
         self._routes: list[Route] = []
@@ -108,8 +110,11 @@ class Cluster(Scratch):
 
     def start_drill_worker(self, worker: str, slots: int) -> int:
         """Starts a worker whose handler is that of worker.py."""
-        what = [self.address, str(self.target_file), worker, str(slots), self.queue]
-        return self.start(worker, ["-m", "tocsin_node.verify.worker", *what])
+        arguments = self.worker_arguments(worker, slots)
+        return self.start(worker, ["-m", "tocsin_node.verify.worker", *arguments])
+
+    def worker_arguments(self, worker: str, slots: int) -> list[str]:
+        return [self.address, str(self.target_file), worker, str(slots), self.queue]
 
     def _write_routes(self) -> list[Route]:
         """A cluster file for each node, in which the others stand under ports of the relay."""
@@ -168,6 +173,7 @@ class Cluster(Scratch):
         what: str,
         condition: Callable[[], Awaitable[bool]],
         patience_s: float = PATIENCE_S,
+        every_s: float = LOOK_EVERY_S,
     ) -> None:
         """Waits for a condition; if it does not come, says what it was and what was logged.
 
@@ -177,7 +183,7 @@ class Cluster(Scratch):
         try:
             async with asyncio.timeout(patience_s):
                 while not await self._holds(condition):  # noqa: ASYNC110  # asks processes
-                    await asyncio.sleep(LOOK_EVERY_S)
+                    await asyncio.sleep(every_s)
         except TimeoutError:
             logs = "\n".join(f"-- {name}\n{self.tail(name, 5)}" for name in self.processes)
             raise DrillFailed(

@@ -72,6 +72,7 @@ class Scenario:
         check: what this scenario asks for beyond the rules: sentences, one for each fault.
         missing: what this machine lacks for it; empty: nothing.
         seconds: about how long it takes, for the order in which drills are held.
+        drill: the subclass of `Drill` that runs it, if it needs one.
     """
 
     name: str
@@ -89,6 +90,7 @@ class Scenario:
     check: Callable[[Drill, History], Iterator[str]] | None = None
     missing: Callable[[], str] | None = None
     seconds: int = 40
+    drill: type[Drill] | None = None
 
 
 @dataclass(frozen=True)
@@ -140,6 +142,11 @@ class Drill:
 
     # -- what scripts use
 
+    @property
+    def loads(self) -> Sequence[Load]:
+        """The clients of each namespace."""
+        return [self.load]
+
     @staticmethod
     def now_ms() -> int:
         """This machine's CLOCK_BOOTTIME, as in the history."""
@@ -172,13 +179,13 @@ class Drill:
         began = time.monotonic()
         async with self.cluster.up(self.workers, SLOTS), self._watching():
             await self._create_jobs()
-            if self.scenario.load:
-                await self.load.prepare(self.cluster.client)
-                self.load.start()
+            for load in self.loads if self.scenario.load else ():
+                await load.prepare(self.cluster.client)
+                load.start()
             await self.rest(LEAD_S + 1)
             await self.scenario.script(self)
             await self.rest(2)
-            await self.load.stop()
+            await asyncio.gather(*(load.stop() for load in self.loads))
             jobs = await self._end()
             history = await self._collect(jobs)
         verdict = judge(history)
@@ -318,7 +325,7 @@ class Drill:
             return History(
                 utc_offset_ms=self.utc_offset_ms,
                 bounds=self.scenario.bounds,
-                operations=self.load.operations,
+                operations=[each for load in self.loads for each in load.operations],
                 executions=target.executions(),
                 writes=target.writes(),
                 effects=target.effects(),

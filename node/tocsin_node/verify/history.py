@@ -206,6 +206,7 @@ class History:
     # right at any time, and a cluster follows it.
     offsets: Sequence[tuple[int, int]] = ()
     replicas: Replicas | None = None  # None: not collected
+    shard_replicas: Mapping[int, Replicas] = field(default_factory=dict)  # of shards but home
 
     def latest_utc_ms(self, at_ms: int) -> int:
         """The latest time that the wall clock may have said up to an instant, as it is never early.

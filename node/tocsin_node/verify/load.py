@@ -35,6 +35,7 @@ class Load:
         namespace: of all its jobs.
         like: what the jobs have in common that are triggered and written.
         slower: how many times longer the clients wait between their calls.
+        connect: makes a client; by default from `config`.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class Load:
         slower: float = 1,
         editors: int = 3,
         triggers: int = 2,
+        connect: Callable[[], AsyncClient] | None = None,
     ) -> None:
         self.hand, self.pulse = f"{namespace}/{HAND}", f"{namespace}/{PULSE}"
         self._edited = tuple(f"{namespace}/{name}" for name in EDITED)
@@ -54,7 +56,7 @@ class Load:
         self._slower = slower
         self.operations: list[Operation] = []
         self._random = random.Random(seed)  # noqa: S311  # a seed
-        self._config = config
+        self._connect = connect or (lambda: AsyncClient(config, timeout=CALL_WITHIN_S))
         self._editors = editors
         self._triggers = triggers
         self._tasks: list[asyncio.Task[None]] = []
@@ -79,7 +81,7 @@ class Load:
         loops = [self._pulse]
         loops += [self._edit] * self._editors + [self._trigger] * self._triggers
         for number, loop in enumerate(loops):
-            client = AsyncClient(self._config, timeout=CALL_WITHIN_S)
+            client = self._connect()
             self._clients.append(client)
             self._tasks.append(asyncio.create_task(loop(f"client-{number}", client)))
 

@@ -20,8 +20,8 @@ import os
 import random
 import subprocess
 import sys
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -36,12 +36,16 @@ Way = tuple[str, str]  # from, to
 
 @dataclass(frozen=True)
 class Route:
-    """A port on which `caller` reaches `called`."""
+    """A port on which `caller` reaches `called`.
+
+    With `other_ports` it is a load balancer: each connection goes to the next port that accepts it.
+    """
 
     caller: str
     called: str
     port: int
     target_port: int
+    other_ports: Sequence[int] = ()
 
 
 class Relay:
@@ -138,18 +142,23 @@ class _Relaying:
             self._loss = order["loss"]
 
     def _taker(self, route: Route) -> Any:
+        ports = deque([route.target_port, *route.other_ports])
+
         async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             task = asyncio.current_task()
             assert task is not None, "a callback of the server is a task"
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             await self._open[route.caller, route.called].wait()
-            try:
-                there = await asyncio.open_connection("127.0.0.1", route.target_port)
-            except OSError:
-                writer.transport.abort()
+            ports.rotate()
+            for port in list(ports):
+                try:
+                    there = await asyncio.open_connection("127.0.0.1", port)
+                except OSError:
+                    continue
+                await self._join(route, (reader, writer), there)
                 return
-            await self._join(route, (reader, writer), there)
+            writer.transport.abort()
 
         return take
 

@@ -173,7 +173,7 @@ def _hold(task: Task) -> Held | NotHeld:
     if missing:
         console.print(f"[yellow]skipped:[/yellow] {who}{escape(missing)}")
         return NotHeld(task, missing, skipped=True)
-    return _report(task, console, who, partial(Drill, scenario, task.seed))
+    return _report(task, console, who, partial(scenario.drill or Drill, scenario, task.seed))
 
 
 def _report(

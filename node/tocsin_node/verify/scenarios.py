@@ -17,7 +17,7 @@ from pathlib import Path
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 from tocsin.types import OccurrenceOutcome
 from tocsin_node.raft.storage.journal import Journal
-from tocsin_node.verify import faulty_worker
+from tocsin_node.verify import faulty_worker, shard_scenarios
 from tocsin_node.verify.checker import lateness_ms, nominal_times, outcome_at
 from tocsin_node.verify.cluster import api_addresses
 from tocsin_node.verify.drill import DONE_MS, Drill, Planned, Scenario
@@ -871,5 +871,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             MIXED,
             bent=("n1", "n2", "n3"),
         ),
+        shard_scenarios.SHARDS,
+        shard_scenarios.FROZEN_SHARD,
     )
 }

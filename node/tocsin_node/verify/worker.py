@@ -1,6 +1,6 @@
 """The worker of a drill: its handler notes each call at the target, and dies or dawdles when told.
 
-    python -m tocsin_node.verify.worker CLUSTER TARGET WORKER_ID SLOTS [QUEUE]
+    python -m tocsin_node.verify.worker CLUSTER TARGET WORKER_ID SLOTS [QUEUE [BALANCER]]
 
 The payload of a run says what to do:
 
@@ -22,17 +22,26 @@ import time
 from pathlib import Path
 
 from tocsin import Context, Worker
+from tocsin_node.verify.balancer import Balancer
 from tocsin_node.verify.target import Target
 
 HANDLER = "drill"
 STEP_S = 0.02
 
 
-def main(config: str, target_file: str, worker_id: str, slots: str, queue: str = "default") -> None:
-    """Serves until SIGTERM."""
+def main(  # noqa: PLR0917  # the command line
+    config: str,
+    target_file: str,
+    worker_id: str,
+    slots: str,
+    queue: str = "default",
+    balancer: str = "",
+) -> None:
+    """Serves until SIGTERM. With `balancer`, it can reach no other address."""
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level="INFO")
     targets = threading.local()
-    worker = Worker(config, queues=[queue], slots=int(slots), worker_id=worker_id)
+    endpoints = Balancer.parse(balancer).confine_process() if balancer else config
+    worker = Worker(endpoints, queues=[queue], slots=int(slots), worker_id=worker_id)
 
     def target() -> Target:
         if not hasattr(targets, "target"):
