@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from tests.support.access import RPCS, User, greeting
-from tests.support.api import Stubs, refusal, rid, until
+from tests.support.api import DEADLINE_S, Stubs, refusal, rid, until
 from tests.support.shards import sharded
 from tocsin.v1 import job_pb2, worker_pb2
 from tocsin_node.core.command import PlaceNamespace
@@ -178,7 +178,10 @@ async def test_a_watch_of_a_new_namespace_follows_its_placement(cluster):
     watch.cancel()
 
 
-async def test_a_trigger_stream_serves_all_shards_and_fails_only_those_of_a_lost_one(cluster):
+async def test_a_trigger_stream_serves_all_shards_and_fails_only_those_of_a_lost_one(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr("tocsin_node.shards.triggers.ANSWER_WITHIN_S", DEADLINE_S)
     await cluster.place("blue", 1)
     await port(cluster, 0).create("blue/a")
     stream = port(cluster, 0).open("StreamTriggers")

@@ -28,7 +28,7 @@ from tocsin_node.service import status
 from tocsin_node.shards.procedures import Peers, Procedure, Procedures
 
 LOAD_TIMEOUT_S = 0.5  # a shard that is slower gets no new namespace
-LOAD_FRESH_S = 2.0
+LOAD_FRESH_MS = 2_000
 
 
 class Wish(msgspec.Struct, array_like=True):
@@ -60,7 +60,7 @@ class Placing:
         self._replica = replica
         self._peers = peers
         self._loads: dict[int, float] = {}
-        self._measured_s = -math.inf
+        self._measured_ms = -math.inf
         self._measuring = asyncio.Lock()
         procedures.add(PLACE, self._place)
         procedures.add(LOCATE, self._locate)
@@ -126,12 +126,12 @@ class Placing:
         return shard
 
     async def _measure(self) -> None:
-        loop = asyncio.get_running_loop()
+        now_ms = self._replica.clock.elapsed_ms
         async with self._measuring:
             shards = [shard.id for shard in self._replica.state.sharding.active()]
-            if loop.time() - self._measured_s > LOAD_FRESH_S or shards != list(self._loads):
+            if now_ms() - self._measured_ms > LOAD_FRESH_MS or shards != list(self._loads):
                 loads = await asyncio.gather(*map(self._load_of, shards))
-                self._loads, self._measured_s = dict(zip(shards, loads, strict=True)), loop.time()
+                self._loads, self._measured_ms = dict(zip(shards, loads, strict=True)), now_ms()
 
     async def _load_of(self, shard: int) -> float:
         if shard == self._replica.config.shard_id:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace
@@ -84,7 +83,7 @@ class Routing:
     ) -> Message | bytes:
         if context.shard is not None:
             return await self._call(context.shard, method, request, context)
-        bounded = with_deadline(context)
+        bounded = self.with_deadline(context)
         if wishes := await self._first_writes.wishes(method, request, bounded):
             if not getattr(request, "validate_only", False):
                 await self._place(wishes, bounded)
@@ -129,7 +128,7 @@ class Routing:
             place: place the namespace if it is new. The caller must have been authorized.
         """
         if place and self.directory.hint(namespace) is None:
-            await self._place([Wish(namespace)], with_deadline(context))
+            await self._place([Wish(namespace)], self.with_deadline(context))
         return await self.directory.owner(namespace, context.timeout_s())
 
     def corrected(self, error: RequestError) -> None:
@@ -150,7 +149,7 @@ class Routing:
         self, namespace: str, method: Method, request: Message, context: CallContext
     ) -> bytes:
         """As `ask`, at the owner of a namespace. It waits for a move until the deadline."""
-        _, response = await self._follow(namespace, method, request, with_deadline(context))
+        _, response = await self._follow(namespace, method, request, self.with_deadline(context))
         return _bytes(response)
 
     async def ask_stream(
@@ -160,6 +159,13 @@ class Routing:
         async with aclosing(self._open(shard, method, request, context)) as frames:
             async for frame in frames:
                 yield _bytes(frame)
+
+    def with_deadline(self, context: CallContext, within_s: float = CALL_TIMEOUT_S) -> CallContext:
+        """Gives a call without a deadline one, so that its tries end."""
+        if context.time_remaining() is not None:
+            return context
+        deadline_s = self._now_s() + within_s
+        return replace(context, time_remaining=lambda: deadline_s - self._now_s())
 
     @contextlib.asynccontextmanager
     async def until_closed(self) -> AsyncIterator[None]:
@@ -182,6 +188,9 @@ class Routing:
         self._closed = True
         while self._waits:
             self._waits.pop().reschedule(0)
+
+    def _now_s(self) -> float:
+        return self._replica.clock.elapsed_ms() / 1_000
 
     def _default(self, method: Method) -> int:
         return HOME if method.scope in (Scope.HOME, Scope.SPANS) else self.shard_id
@@ -253,7 +262,7 @@ class Routing:
         context: CallContext,
     ) -> Frames:
         """Resumes at each new owner from the last revision, and sends heartbeats in between."""
-        loop, opening = asyncio.get_running_loop(), with_deadline(context)
+        opening = self.with_deadline(context)
         sent_s: float | None = None
         tries, sent = 0, request.from_revision
         rereads = False
@@ -264,7 +273,7 @@ class Routing:
                 async with aclosing(self._open(shard, method, request, context)) as frames:
                     async for frame in frames:
                         changes = _changes(frame, sent if rereads else None)
-                        sent, sent_s, tries = changes.revision, loop.time(), 0
+                        sent, sent_s, tries = changes.revision, self._now_s(), 0
                         yield changes if rereads else frame
                 return
             except RequestError as error:
@@ -283,8 +292,8 @@ class Routing:
                     raise
             async with self.until_closed():
                 await asyncio.sleep(pause_s)
-            if loop.time() - (sent_s or math.inf) >= HEARTBEAT_MS / 1_000:
-                sent_s = loop.time()
+            if sent_s is not None and self._now_s() - sent_s >= HEARTBEAT_MS / 1_000:
+                sent_s = self._now_s()
                 yield run_pb2.WatchRunsResponse(revision=sent, heartbeat=True)
 
     async def _until_sharded(self, frames: AsyncGenerator[Message, None]) -> Frames:
@@ -294,15 +303,6 @@ class Routing:
                 if self.is_sharded:
                     raise RequestError("LEADER_NOT_READY", "a shard was added; resume the watch")
                 yield frame
-
-
-def with_deadline(context: CallContext, within_s: float = CALL_TIMEOUT_S) -> CallContext:
-    """Gives a call without a deadline one, so that its tries end."""
-    if context.time_remaining() is not None:
-        return context
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + within_s
-    return replace(context, time_remaining=lambda: deadline_s - loop.time())
 
 
 def _pause_s(error: RequestError, tries: int) -> float:

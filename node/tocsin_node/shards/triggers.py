@@ -15,9 +15,9 @@ from tocsin_node.service.access.permission import of_name
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, PATH_PREFIX
 from tocsin_node.shards import errors
-from tocsin_node.shards.routing import Routing, with_deadline
+from tocsin_node.shards.routing import Routing
 
-# A client gives up a stream that is silent for 3 s, with the triggers of all shards on it.
+# For other shards. A client gives up a stream that is silent for 3 s, with all triggers on it.
 ANSWER_WITHIN_S = 2.5
 
 _BATCH = METHODS[PATH_PREFIX + "JobService/TriggerJobs"]
@@ -48,11 +48,16 @@ class ShardedTriggers:
             (namespace,) = of_name(trigger) or [""]
             by_shard.setdefault(self._routing.directory.hint(namespace) or HOME, []).append(at)
         unlimited = replace(context, time_remaining=lambda: None)
-        bounded = with_deadline(unlimited, ANSWER_WITHIN_S)
+        own, bounded = (
+            self._routing.shard_id,
+            self._routing.with_deadline(unlimited, ANSWER_WITHIN_S),
+        )
         parts = await asyncio.gather(
             *(
-                self._part([request.triggers[at] for at in part], bounded)
-                for part in by_shard.values()
+                self._part(
+                    [request.triggers[at] for at in part], unlimited if shard == own else bounded
+                )
+                for shard, part in by_shard.items()
             )
         )
         for places, part in zip(by_shard.values(), parts, strict=True):

@@ -27,7 +27,7 @@ from tocsin_node.service.jobs._triggers import TRIGGERS_MAX
 from tocsin_node.service.methods import Method
 from tocsin_node.service.runs import run_names
 from tocsin_node.shards import errors
-from tocsin_node.shards.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MIN_S, Routing, with_deadline
+from tocsin_node.shards.routing import LAST_TRY_S, PAUSE_MAX_S, PAUSE_MIN_S, Routing
 from tocsin_node.shards.spanning.parts import response_type
 
 _RETRYABLE = (*errors.MISDIRECTED, "SHARD_UNAVAILABLE", "OVERLOADED", "DISK_FULL")
@@ -56,7 +56,7 @@ class Batch:
 async def split(
     routing: Routing, batch: Batch, method: Method, request: Any, context: CallContext
 ) -> Message | bytes:
-    context, parse = with_deadline(context), response_type(method).FromString
+    context, parse = routing.with_deadline(context), response_type(method).FromString
     namespaces = [namespace_of(name) for name in batch.names(request)]
     if not namespaces:
         return await routing.ask(routing.shard_id, method, request, context)
@@ -213,6 +213,8 @@ def _run_names(request: run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest) ->
     """One invalid name rejects the whole call."""
     faults = Violations()
     names = run_names(request, faults)
+    if request.request_id or not request.validate_only:
+        admission.request_id(request.request_id, faults)
     faults.refuse_if_any()
     return names
 
