@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import traceback
 from collections.abc import Sequence
 from typing import Any
 
@@ -89,12 +90,21 @@ def quiet_poller(loop: asyncio.AbstractEventLoop) -> None:
     """Keeps grpc's harmless wake-up races out of the log of a loop that this library owns.
 
     Where several loops of one process use grpc, one may be woken for what another has read by
-    then; grpc lets that BlockingIOError escape into the loop.
+    then; grpc lets that BlockingIOError escape into the loop. A loop may also read an event for
+    one that has closed, as after `Client.close`, and fail to pass it on.
     """
 
     def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        if isinstance(context.get("exception"), BlockingIOError):
+        error = context.get("exception")
+        if isinstance(error, BlockingIOError) or _is_event_for_closed_loop(error):
             return
         loop.default_exception_handler(context)
 
     loop.set_exception_handler(handle)
+
+
+def _is_event_for_closed_loop(error: BaseException | None) -> bool:
+    if not isinstance(error, RuntimeError) or str(error) != "Event loop is closed":
+        return False
+    frames = traceback.walk_tb(error.__traceback__)
+    return any("PollerCompletionQueue" in frame.f_code.co_name for frame, _ in frames)
