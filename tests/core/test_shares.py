@@ -26,7 +26,7 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.result import Applied, Reason
-from tocsin_node.core.rules import capacity, eviction
+from tocsin_node.core.rules import backfill, capacity, eviction
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store import access, requests
 from tocsin_node.core.store.ranking import Holder, Ranking
@@ -260,6 +260,21 @@ def test_a_full_limit_shows_on_the_jobs_that_it_affects(resource, by_quota, monk
     if resource in (shares.CHECKPOINTS, shares.FENCES):
         idle = create(m, "alpha/idle").value
         assert capacity.job_notes(m.state, idle) == []
+
+
+@pytest.mark.parametrize("by_quota", [False, True], ids=["limit", "quota"])
+def test_a_backfill_that_waits_for_room_says_so(by_quota, monkeypatch):
+    m = limited(shares.PENDING_RUNS, monkeypatch)
+    for namespace in "alpha", "bravo":
+        add_one(m, shares.BACKFILLS, namespace)
+    own, other = m.state.jobs
+    assert backfill.wait_note(m.state, own) == ""
+    if by_quota:
+        set_policy(m, "alpha", max_pending_runs=3)  # which does not hold up a backfill
+    fill(m, shares.PENDING_RUNS, "alpha")
+    assert ("its backfill waits" in backfill.wait_note(m.state, own)) is not by_quota
+    assert backfill.wait_note(m.state, other) == ""
+    assert backfill.wait_note(m.state, create(m, "alpha/idle").value.name) == ""
 
 
 def test_amounts_read_naturally():

@@ -92,6 +92,13 @@ def unfinished(state: State, name: str) -> list[str]:
     return [run for run in names if state.runs[run].cause is Cause.BACKFILL]
 
 
+def wait_note(state: State, name: str) -> str:
+    """Why the backfill of a job cannot create runs now, for people; "" if it can or is over."""
+    if capacity.limit_refusal(state, shares.PENDING_RUNS, name) and of_job(state, name):
+        return "its backfill waits until there is room for more pending runs"
+    return ""
+
+
 def may_run(kept: Range) -> bool:
     """Whether what a range of the ledger holds never ran, and not because a calendar says so."""
     return kept.outcome is Outcome.MISSED or (

@@ -13,7 +13,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Run, namespace_of
-from tocsin_node.core.rules import capacity
+from tocsin_node.core.rules import backfill, capacity
 from tocsin_node.core.store.ledger import Ledger
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.explain import explain, instants_of
@@ -90,7 +90,11 @@ class JobReads(ServiceBase):
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
         proto = self._stalls.diagnosis(context.caller).show(job)
-        reasons = self._oldest_waits_for(name), *capacity.job_notes(self._replica.state, job)
+        reasons = (
+            self._oldest_waits_for(name),
+            *capacity.job_notes(self._replica.state, job),
+            backfill.wait_note(self._replica.state, name),
+        )
         proto.waits_for = "; ".join(filter(None, reasons))
         if job.paused:
             state, now_ms = self._replica.state, self._replica.clock.now_ms()
