@@ -18,7 +18,7 @@ from tocsin.v1 import run_pb2
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
-from tocsin_node.core.model import RunState
+from tocsin_node.core.model import FINAL_STATES, RunState
 from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.service import _export
@@ -196,6 +196,24 @@ async def test_a_cursor_belongs_to_its_parent_and_filter():
         for arguments in (("a", "", found.cursor), ("a", "", "x"), ("a", "", "x" * 5_000)):
             with pytest.raises(InvalidArgument, match="cursor: not a cursor of this export"):
                 await export(cluster, *arguments)
+
+
+async def test_a_filter_for_an_unfinished_state_is_refused():
+    async with minutely() as cluster:
+        for state in RunState:
+            if state in FINAL_STATES:
+                await export(cluster, "a", f"state={state}")
+                continue
+            with pytest.raises(InvalidArgument, match="an export has only finished runs"):
+                await export(cluster, "a", f"state={state}")
+
+
+async def test_a_bad_namespace_is_told_the_rule_for_names():
+    async with minutely() as cluster:
+        with pytest.raises(InvalidArgument, match="1 to 63 of a-z"):
+            await export(cluster, "Billing")
+        with pytest.raises(InvalidArgument, match="1 to 63 of a-z"):
+            await cluster.client.get_usage("Billing")
 
 
 async def test_an_export_waits_for_schema_6(teams, monkeypatch):

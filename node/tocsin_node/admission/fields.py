@@ -120,7 +120,8 @@ def parent(text: str, field: str, faults: Violations, *, job_allowed: bool) -> P
         allowed = (
             "{namespace}/{job}, {namespace} or nothing" if job_allowed else "{namespace} or nothing"
         )
-        faults.expected(field, text, allowed)
+        rule = "a name is 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit"
+        faults.expected(field, text, f"{allowed}; {rule}")
         return Parent()
     return Parent(job=text) if len(parts) == 2 else Parent(namespace=text)
 

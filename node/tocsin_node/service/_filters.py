@@ -64,6 +64,7 @@ _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     "ended": lambda run: run.end_time_ms if run.state in FINAL_STATES else None,
 }
 _CHILD_KEYS = frozenset({"child", "parent", "part", "host"})
+_UNFINISHED = frozenset(str(state) for state in RunState if state not in FINAL_STATES)
 
 RunTest = Callable[[Run, JobSpec], bool]
 JobTest = Callable[[Job, State], bool]
@@ -114,12 +115,14 @@ class _Term:
         return f"{self.key}{self.label}{self.operator}{self.value}"
 
 
-def run_filter(text: str, faults: Violations) -> RunFilter:
+def run_filter(text: str, faults: Violations, *, is_export: bool = False) -> RunFilter:
     """Reads a filter of runs; see `RUN_TERMS`."""
     tests, words, with_children, parent = [], set(), False, ""
     for term in _terms(text, faults, RUN_TERMS):
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
             with_children = True
+        if is_export and term.key == "state" and term.value in _UNFINISHED:
+            faults.add("filter", f"got {shown(str(term))}, but an export has only finished runs")
         if term.key == "parent":
             parent = run_name(term.value, "filter", Violations())
         if term.key == "text" and term.operator == "=" and term.value:

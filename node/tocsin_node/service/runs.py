@@ -177,7 +177,7 @@ class RunService:
         """Checks the request, and waits until the state is current."""
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-        wanted = run_filter(request.filter, faults)
+        wanted = run_filter(request.filter, faults, is_export=True)
         page = Page(admission.page_size(request.page_size, faults))
         faults.refuse_if_any()
         await self._fresh(False, context)
