@@ -8,7 +8,7 @@ import pytest
 from tests.support.cli import make_job, make_status
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import ApiError, NotAllowed, Overloaded
-from tocsin.types import WideChange
+from tocsin.types import ItemResult, WideChange
 
 
 @pytest.mark.parametrize("setting", ["max_jobs: 0", "max_payload_bytes: 0MiB"])
@@ -77,6 +77,21 @@ def test_a_retry_by_filter_fails_when_runs_are_refused(tocsin, client):
     result = tocsin("run", "retry", "--filter", "state=FAILED", "--yes")
     assert (result.exit_code, result.stdout) == (4, "requeued 1 run, 2 refused\n")
     assert "too many runs are pending" in result.stderr
+
+
+@pytest.mark.parametrize("reason", ["QUOTA_EXCEEDED", "RUN_SUCCEEDED"])
+def test_a_retry_by_name_points_to_the_usage_command_when_there_is_no_room(tocsin, client, reason):
+    refused = ItemResult(name="a/b/20270101T000000Z", reason=reason, message="refused")
+    client.retry_runs = lambda names, **options: [refused]
+    result = tocsin("run", "retry", refused.name)
+    assert result.exit_code == 4, result.output
+    assert ("tocsin namespace usage" in result.stderr) is (reason == "QUOTA_EXCEEDED")
+
+
+def test_no_demand_does_not_deny_that_runs_are_held_back(tocsin, client):
+    client.list_demand = lambda **options: []
+    result = tocsin("queue", "demand")
+    assert "no queue has runs that are ready, running or due within 5m" in result.output
 
 
 def _raising(error):

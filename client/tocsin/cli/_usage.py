@@ -199,7 +199,8 @@ def demand(settings: Settings, /, *, name: str | None, lookahead: timedelta, sta
             ],
             to_json=as_json,
             name=lambda each: each.name,
-            empty=f"no queue has unfinished runs, or runs due within {shown_duration(lookahead)}",
+            empty="no queue has runs that are ready, running or due within "
+            + shown_duration(lookahead),
         )
 
     if name is None:

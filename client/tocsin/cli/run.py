@@ -652,6 +652,11 @@ def _show_results(
         empty="no runs",
     )
     refusals = Counter(item.reason for item in results if not item.ok)
+    if "QUOTA_EXCEEDED" in refusals:
+        _output.note(
+            "hint: tocsin namespace usage shows the quotas and limits; repeat the command when "
+            "there is room"
+        )
     if refusals:
         ctx.exit(3 if set(refusals) == {"RUN_NOT_FOUND"} else 4)
 
