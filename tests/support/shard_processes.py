@@ -14,10 +14,10 @@ from pathlib import Path
 from tests.support.cluster import SETTINGS, Cluster
 from tests.support.shards import free_offset
 from tocsin import ApiError, AsyncClient
-from tocsin._platform.process import processes
 from tocsin.shards import ShardState
 from tocsin_node.config import load
 from tocsin_node.verify.scratch import Scratch
+from tocsin_node.verify.shard_drill import shard_pids
 
 
 class ShardedCluster(Cluster):
@@ -60,13 +60,7 @@ class ShardedCluster(Cluster):
 
     def pids(self, node_id: str) -> dict[int, int]:
         """The process ids of a node's running shards, by shard."""
-        supervisor, found = self.scratch.processes[node_id].pid, {}
-        for process in processes():
-            if process.parent == supervisor:
-                with contextlib.suppress(OSError, ValueError):
-                    arguments = Path(f"/proc/{process.pid}/cmdline").read_bytes().split(b"\0")
-                    found[int(arguments[arguments.index(b"--shard") + 1])] = process.pid
-        return found
+        return shard_pids(self.scratch.processes[node_id].pid)
 
     def kill_shard(self, node_id: str, shard_id: int) -> int:
         """Kills one process, which its supervisor then restarts. Returns the old process id."""

@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import secrets
-import socket
 
 from tests.support.api import DEADLINE_S, Cluster, config, until
 from tocsin import AsyncClient
@@ -15,30 +13,13 @@ from tocsin_node.core.command import (
     SetShardState,
 )
 from tocsin_node.core.sharding import ShardState
-from tocsin_node.runtime.ports import PORTS
+from tocsin_node.runtime import ports
 from tocsin_node.server import Server
-
-_markers = []
 
 
 def free_offset(addresses):
     """A port offset at which all addresses are free. They are reserved as `free_ports` does it."""
-    ports = [split_address(address)[1] for address in addresses]
-    for _ in range(1_000):
-        offset = 1 + secrets.randbelow(max(PORTS.stop - max(ports), 2_700))
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            markers = []
-            for port in ports:
-                markers.append(stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)))
-                markers[-1].bind(("127.0.0.1", port + offset))
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port + offset))
-            stack.pop_all()
-            _markers.extend(markers)
-            while len(_markers) > 64:
-                _markers.pop(0).close()
-            return offset
-    raise OSError("no free port offset")
+    return ports.free_offset([split_address(address)[1] for address in addresses])
 
 
 class Sharded:

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from tocsin_node.core.model import namespace_of
 from tocsin_node.verify.checker import lateness_ms
-from tocsin_node.verify.history import Answer, Fault, History
+from tocsin_node.verify.history import Answer, Execution, Fault, History
 from tocsin_node.verify.load import PULSE
 
 # How long after the beginning of a fault a gap is still put down to it, if no other fault begins.
@@ -117,11 +118,14 @@ def gaps_by_fault(all_figures: Iterable[Figures]) -> list[Gaps]:
 
 
 def _write_gap(history: History, fault: Fault, until_ms: int) -> int | None:
-    acknowledged = sorted(
-        op.end_ms
-        for op in history.operations
-        if op.job.endswith(f"/{PULSE}") and op.answer is Answer.OK and op.end_ms is not None
-    )
+    by_job: dict[str, list[int]] = {}
+    for op in history.operations:
+        if op.job.endswith(f"/{PULSE}") and op.answer is Answer.OK and op.end_ms is not None:
+            by_job.setdefault(op.job, []).append(op.end_ms)
+    return _longest(_pulse_gap(sorted(times), fault, until_ms) for times in by_job.values())
+
+
+def _pulse_gap(acknowledged: Sequence[int], fault: Fault, until_ms: int) -> int | None:
     first = max(bisect_left(acknowledged, fault.start_ms) - 1, 0)
     last = bisect_left(acknowledged, min(until_ms, fault.end_ms + AFTERWARDS_MS))
     near = acknowledged[first : last + 1]
@@ -130,11 +134,23 @@ def _write_gap(history: History, fault: Fault, until_ms: int) -> int | None:
 
 
 def _start_gap(history: History, fault: Fault) -> int | None:
-    before = [each.token for each in history.executions if each.start_ms < fault.start_ms]
+    by_namespace: dict[str, list[Execution]] = {}
+    for each in history.executions:
+        by_namespace.setdefault(namespace_of(each.job), []).append(each)
+    return _longest(_first_start(executions, fault) for executions in by_namespace.values())
+
+
+def _longest(gaps: Iterable[int | None]) -> int | None:
+    """Namespaces can be in different shards, so the one that waited longest counts."""
+    return max((gap for gap in gaps if gap is not None), default=None)
+
+
+def _first_start(executions: Sequence[Execution], fault: Fault) -> int | None:
+    before = [each.token for each in executions if each.start_ms < fault.start_ms]
     newest = max(before, default=0)
     after = [
         each.start_ms
-        for each in history.executions
+        for each in executions
         if each.start_ms >= fault.start_ms and each.token > newest
     ]
     return min(after) - fault.start_ms if after else None

@@ -1,0 +1,69 @@
+"""The scenarios with shards. `make chaos` runs them in full, with their time limits."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from tests.verify.toy import Bug, Toy
+from tocsin.types import AttemptOutcome
+from tocsin_node.verify import shard_scenarios
+from tocsin_node.verify.checker import log_goes_on, replicas_agree
+from tocsin_node.verify.drill import Scenario
+from tocsin_node.verify.history import Answer, Bounds, Execution, History, Operation, Write
+
+UNTIMED = Bounds(done_ms=600_000)
+
+
+async def _passes(scenario: Scenario, folder: Path) -> None:
+    seed = secrets.randbelow(10**6)
+    print(f"seed {seed}")
+    assert scenario.drill is not None
+    held = await scenario.drill(replace(scenario, bounds=UNTIMED), seed, folder, print).hold()
+    assert held.verdict.broken == []
+    assert held.history.shard_replicas.keys() == {1, 2}
+    assert held.verdict.counted["occurrences"] >= 60
+
+
+async def test_a_cluster_grows_and_moves_every_namespace_under_leader_kills(tmp_path: Path) -> None:
+    await _passes(shard_scenarios.SHARDS, tmp_path)
+
+
+async def test_other_shards_keep_running_while_one_or_home_is_frozen(tmp_path: Path) -> None:
+    briefly = partial(shard_scenarios.freeze_shards, for_s=4, gap_max_ms=None)
+    await _passes(replace(shard_scenarios.FROZEN_SHARD, script=briefly), tmp_path)
+
+
+def test_a_target_may_refuse_a_superseded_attempt_but_no_current_one() -> None:
+    history = Toy(1).play()
+    attempts = [(run, attempt) for run in history.runs for attempt in run.attempts]
+    for outcome, problems in (AttemptOutcome.SUCCEEDED, 1), (AttemptOutcome.LEASE_EXPIRED, 0):
+        run, attempt = next(each for each in attempts if each[1].outcome is outcome)
+        refused = Write(run.job, run.name, attempt.fencing_token, accepted=False)
+        found = shard_scenarios.current_attempts_refused(replace(history, writes=[refused]))
+        assert len(list(found)) == problems
+
+
+def test_log_indexes_must_rise_within_a_namespace_but_not_across_shards() -> None:
+    def problems(second_job: str) -> list[str]:
+        first = Operation("client", "apply", "red/a", "1", 0, 1, Answer.OK, log_index=900)
+        second = Operation("client", "apply", second_job, "2", 2, 3, Answer.OK, log_index=7)
+        return list(log_goes_on(History(0, UNTIMED, operations=[first, second])))
+
+    assert problems("red/b")
+    assert not problems("blue/b")
+
+
+def test_a_diverged_replica_of_another_shard_is_noticed() -> None:
+    diverged = Toy(1, Bug.REPLICA_DIVERGED).play().replicas
+    assert diverged is not None
+    [problem] = replicas_agree(replace(Toy(1).play(), shard_replicas={2: diverged}))
+    assert problem.startswith("shard 2: ")
+
+
+def test_a_gap_at_either_end_of_a_freeze_counts() -> None:
+    starts = [Execution("a/b/c", "a/b", 1, 1, "key", "w", ms, ms) for ms in (0, 5000, 6000, 20_000)]
+    assert shard_scenarios.longest_gap_ms(starts, "a/b", 1000, 7000) == 4000
+    assert shard_scenarios.longest_gap_ms(starts, "a/b", 4500, 9000) == 3000
