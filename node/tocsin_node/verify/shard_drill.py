@@ -8,7 +8,7 @@ import os
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import product
 from pathlib import Path
 
@@ -112,6 +112,9 @@ class ShardDrill(Drill):
         self.owners = dict.fromkeys((namespace_of(job.name) for job in scenario.jobs), HOME)
         if self.balanced:
             self.cluster.balanced_workers.add(self.workers[0])
+        # One client for each namespace. While a shard is silent each client keeps reconnecting, and
+        # a dozen of them can take all of this process's time on a busy machine.
+        connect = self.cluster.connect
         self._loads = [
             Load(
                 self.cluster.address,
@@ -120,7 +123,7 @@ class ShardDrill(Drill):
                 slower=SLOWER,
                 editors=2,
                 triggers=1,
-                connect=partial(self.cluster.connect, balanced=self.balanced and number == 0),
+                connect=cache(partial(connect, balanced=self.balanced and number == 0)),
             )
             for number, namespace in enumerate(self.owners)
         ]
