@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-
-import grpc
+from typing import Any
 
 from tocsin._transport.channel import Pool, _pool, open_channel, resolve
 
@@ -42,6 +41,6 @@ class Balancer:
         vars(_pool)["open_channel"] = self._open
         return self.address
 
-    def _open(self, address: str, ca: bytes, server_name: str) -> grpc.aio.Channel:
+    def _open(self, address: str, ca: bytes, server_name: str) -> Any:
         reached = address if address == self.address else f"127.0.0.1:{self.closed_port}"
         return open_channel(reached, ca, server_name)
