@@ -73,6 +73,7 @@ class Cluster:
         )
         self.scratch.environment.update(dict.fromkeys(self.scratch.node_ids, COMPILED))
         self.workers: list[str] = []
+        self.shard_pids: dict[str, int] = {}  # by NODE/SHARD; see bench/_shards.py
         self._probed = probed
 
     def start(self) -> None:
@@ -124,6 +125,12 @@ class Cluster:
 
     async def active(self, client: AsyncClient) -> int | None:
         """Runs that have not ended, as the leader knows it; None while nobody leads."""
+        if self.shard_pids:
+            with contextlib.suppress(ApiError):
+                shards = await client.list_shards()
+                if not any(shard.error for shard in shards):
+                    return sum(shard.active_run_count for shard in shards)
+            return None
         for node_id in set(self.scratch.node_ids) - set(self.scratch.dead()):
             with contextlib.suppress(ApiError):
                 status = await client.cluster_status(node_id)
@@ -145,9 +152,13 @@ class Cluster:
         self.workers.clear()
         return starts
 
+    def pids(self) -> dict[str, int]:
+        """The nodes, workers and shards. Each leads a session, which includes its helpers."""
+        return {name: each.pid for name, each in self.scratch.processes.items()} | self.shard_pids
+
     def cpu_s(self) -> dict[str, float]:
         """CPU seconds that each process has used, its helpers included."""
-        by_session = dict.fromkeys((p.pid for p in self.scratch.processes.values()), 0.0)
+        by_session = dict.fromkeys(self.pids().values(), 0.0)
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
                 continue
@@ -156,14 +167,14 @@ class Cluster:
                 session = int(fields[3])
                 if session in by_session:
                     by_session[session] += (int(fields[11]) + int(fields[12])) / CLOCK_TICK_HZ
-        return {name: by_session[p.pid] for name, p in self.scratch.processes.items()}
+        return {name: by_session[pid] for name, pid in self.pids().items()}
 
     def rss_mb(self) -> dict[str, float]:
         """Resident memory of each process that runs."""
         found = {}
-        for name, process in self.scratch.processes.items():
+        for name, pid in self.pids().items():
             with contextlib.suppress(OSError):
-                pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
+                pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
                 found[name] = round(pages * PAGE_BYTES / 1e6, 1)
         return found
 

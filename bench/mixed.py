@@ -125,15 +125,19 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
                 await cluster.kill_after(leader, runs - options.jobs * 2 // 3)
             ended_s = await cluster.until_drained(client, runs, patience_s)
             cpu = cpu_before, cluster.cpu_s()
-        nodes, used_s, full_mb = cluster.scratch.node_ids, _cluster.used_s(*cpu), cluster.rss_mb()
-        grown_mb = max(full_mb.get(node, 0) - empty_mb[node] for node in nodes)
+        nodes = [*cluster.scratch.node_ids, *cluster.shard_pids]
+        used_s, full_mb = _cluster.used_s(*cpu), cluster.rss_mb()
+        grown_mb = {
+            node: round(full_mb[node] - empty_mb[node], 1) for node in nodes if node in full_mb
+        }
         found = {
             **timing,
             "job_get_ms": summary(probe.taken_ms),
             "elections": (await cluster.leader(client))[1] - term,
             "longest_stall_ms": cluster.longest_stalls_ms(),
             "node_cpu_us_per_run": round(sum(used_s[node] for node in nodes) * 1e6 / options.jobs),
-            "node_bytes_per_job": round(grown_mb * 1e6 / options.jobs),
+            "node_bytes_per_job": round(max(grown_mb.values()) * 1e6 / options.jobs),
+            "grown_mb": grown_mb,
         }
         starts = cluster.stop_workers()
         measured = [start for start in starts if start.due_time_s >= due_s]

@@ -59,6 +59,22 @@ def test_punctuality_is_measured_for_every_small_job(monkeypatch, shape):
     assert found["elections"] >= ("--kill-leader" in shape)
 
 
+def test_a_small_herd_is_compared_on_one_shard_and_two():
+    sizes = f"--jobs={JOBS}", "--namespaces=20", "--nodes=1", "--shards=2", "--idle-s=0.1"
+    found = json.loads(_run("bench.shards", *sizes, "--json"))
+    (only,) = found["each_round"]
+    assert (only["unsharded"]["lost"], only["sharded"]["lost"]) == (0, 0)
+    assert len(only["sharded"]["shares"]) == 2
+    assert all(share > 0 for share in only["sharded"]["shares"])
+    assert found["ratios"]["total_cpu_s"]["median"] > 0
+
+
+def test_a_move_is_compared_with_a_failover():
+    found = json.loads(_run("bench.move", "--jobs=100", "--rounds=1", "--settle-s=1", "--json"))
+    assert (found["lost"], found["early"]) == (0, 0)
+    assert len(found["delay_ms"]) == len(found["failover_ms"]) == 1
+
+
 def test_a_share_is_the_worst_first_start_over_the_duration():
     starts = [Start("a", 2, 100, 109), Start("a", 1, 100, 101), Start("b", 1, 100, 102)]
     expected = {"runs": 2, "p50_ms": 1_500, "max_ms": 2_000, "share": 0.2}
