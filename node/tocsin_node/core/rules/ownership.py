@@ -68,9 +68,11 @@ def apply_group(
 ) -> list[Result]:
     """Applies the items of a group that this shard may apply, and rejects the others."""
     is_stopped = isinstance(group, _STOPPED_BY_QUIET)
+    find, active = state.sharding.ownership.get, Phase.ACTIVE
     refused = {
         namespace: rejected
         for namespace in touches.namespaces(state, group)
+        if (record := find(namespace)) is None or record.phase is not active
         if (rejected := refusal(state, namespace, even_if_quiet=is_stopped)) is not None
     }
     if not refused:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
@@ -27,16 +28,16 @@ class Links:
             for queue, count in Counter(map(_queue_of, jobs)).items():
                 self.count_queue(queue, namespace, count)
             return
-        uses = Counter([(job.template.queue, job.name.partition("/")[0]) for job in jobs])
-        for (queue, own), count in uses.items():
-            self.count_queue(queue, own, count)
+        for job in jobs:
+            self.count_queue(job.template.queue, job.name.partition("/")[0], 1)
 
     def count_queue(self, queue: str, namespace: str, count: int) -> None:
         users = self.queue_jobs.get(queue)
         if users is None:
             users = self.queue_jobs[queue] = Counter()
-        users[namespace] += count
-        if not users[namespace]:
+        if total := users.get(namespace, 0) + count:
+            users[sys.intern(namespace)] = total  # one string for all queues
+        else:
             del users[namespace]
             if not users:
                 del self.queue_jobs[queue]
