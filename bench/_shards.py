@@ -19,3 +19,8 @@ async def grow_to(cluster: Cluster, client: AsyncClient, count: int) -> None:
         for node in cluster.scratch.node_ids
         for shard, pid in sorted(sharded.pids(node).items())
     }
+
+
+async def until_whole(cluster: Cluster, client: AsyncClient) -> None:
+    """Waits until every member is up in every shard."""
+    await ShardedCluster(cluster.scratch).until_whole(client)
