@@ -265,6 +265,38 @@ async def test_a_missing_shard_is_named_or_listed(tmp_path, down):
         assert (await cluster.state(1)).waiting, "the refused sweep changed nothing"
 
 
+@pytest.mark.parametrize("down", [0, 2])
+async def test_a_team_lists_its_namespaces_while_another_shard_is_down(tmp_path, down):
+    lost = next(name for name, shard in PLACES.items() if shard == down)
+    own = sorted(name for name, shard in PLACES.items() if shard != down)
+    async with spread(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await admin.apply_access(
+            AccessPolicy(namespaces=[NamespacePolicy(name, ["default"]) for name in PLACES])
+        )
+        await fill(user(cluster), jobs=1)
+        roles = [f"viewer:{name}" for name in own]
+        narrow = await admin.create_token("narrow", roles)
+        wide = await admin.create_token("wide", [*roles, f"viewer:{lost}"])
+        await cluster.stop_shard(down)
+        channel = cluster.shards[1].connect("n1", narrow.secret).channel
+        async with channel._channel:
+            team = User(channel)
+            listed = await names(team, "ListJobs", "jobs", page_size=1)
+            assert listed == sorted(f"{name}/j0" for name in own)
+            assert sorted(await names(team, "ListUsage", "namespaces", page_size=1)) == own
+            assert len(await names(team, "ListRuns", "runs")) == len(own)
+            assert (await team.call("GetOverview")).job_count == len(own)
+            for method in "ListCalendars", "ListStalls", "AuditJobs", "SearchJobs", "GetForecast":
+                await team.call(method)
+            call = team.open("ListJobs", metadata=PARTIAL)
+            await call
+            assert "tocsin-missing-shards" not in dict(tuple(await call.trailing_metadata()))
+        channel = cluster.shards[1].connect("n1", wide.secret).channel
+        async with channel._channel:
+            error = await refusal(User(channel).open("ListJobs", metadata=AWARE))
+            assert (error.reason, error.detail["shard"]) == ("SHARD_UNAVAILABLE", str(down))
+
+
 async def test_a_shard_without_a_quorum_does_not_use_up_the_deadline(tmp_path, monkeypatch):
     monkeypatch.setattr(span, "PROBE_AFTER_S", 0.05)
     async with sharded(tmp_path, nodes=3) as cluster:

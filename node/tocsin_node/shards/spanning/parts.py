@@ -14,6 +14,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.movement import ArrivalStep, MoveState, Step
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
+from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
@@ -57,6 +58,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
         notes: what the merger needs beyond the response.
         shards: the active shards that this one knows of.
         time_ms: the response covers every entry with an earlier cluster time.
+        owned: the namespaces that the caller's roles name, and that this shard owns.
     """
 
     response: bytes
@@ -64,6 +66,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     version: Version
     shards: list[int]
     time_ms: int
+    owned: list[str]
 
 
 PART = Procedure("spanning.part", Part, Answer)
@@ -124,7 +127,8 @@ class Parts:
         if _version(replica.state) != version:
             raise moving(replica.config.shard_id)
         shards = sorted({*shards, *active_shards(replica.state)})
-        return Answer(response.SerializeToString(), notes, version, shards, time_ms)
+        owned = sorted(filter(replica.state.sharding.owns, viewed(context.caller) or ()))
+        return Answer(response.SerializeToString(), notes, version, shards, time_ms, owned)
 
     async def _confirmed_version(self, timeout_s: float) -> Version:
         await self._replica.engine.read_barrier(timeout=timeout_s)
@@ -138,6 +142,11 @@ def plain(handler: Callable[[Any, CallContext], Awaitable[Message]]) -> Reader:
         return await handler(request, context), None
 
     return read
+
+
+def viewed(caller: Caller) -> frozenset[str] | None:
+    """The namespaces that a caller's lists cover; None if they can cover all."""
+    return None if caller.sees_totals else caller.scopes[Role.VIEWER]
 
 
 def active_shards(state: State) -> list[int]:

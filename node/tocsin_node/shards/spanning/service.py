@@ -28,7 +28,7 @@ from tocsin_node.shards.spanning import (
     watch,
 )
 from tocsin_node.shards.spanning.pages import Listing
-from tocsin_node.shards.spanning.parts import Parts, plain
+from tocsin_node.shards.spanning.parts import Parts, plain, viewed
 from tocsin_node.shards.spanning.span import Merge, Span, Spans
 from tocsin_node.shards.spanning.ticks import Ticks
 
@@ -122,6 +122,21 @@ READS: Mapping[str, Read] = {
     "AccessService/ListAccessEvents": Read("access", access_log.merge, lambda r: r.newest_first),
 }
 
+# These read only the namespaces that the caller may view, so they need only those shards.
+BY_NAMESPACE = frozenset(
+    {
+        "JobService/ListJobs",
+        "JobService/AuditJobs",
+        "JobService/ListStalls",
+        "RunService/ListRuns",
+        "CalendarService/ListCalendars",
+        "OverviewService/GetOverview",
+        "OverviewService/GetForecast",
+        "OverviewService/SearchJobs",
+        "UsageService/ListUsage",
+    }
+)
+
 BATCHES: Mapping[str, batches.Batch] = {
     "JobService/ApplyJobs": batches.JOBS,
     "JobService/TriggerJobs": batches.TRIGGERS,
@@ -167,7 +182,10 @@ class Spanning:
         self._guard.authorize(method, request, context)
         read = READS[method.name]
         partial = context.allow_partial and read.partial(request)
-        return await self._spans.run(method, request, context, read.merge, partial=partial)
+        namespaces = viewed(context.caller) if method.name in BY_NAMESPACE else None
+        return await self._spans.run(
+            method, request, context, read.merge, partial=partial, namespaces=namespaces
+        )
 
     async def _write(self, method: Method, request: Any, context: CallContext) -> Message | bytes:
         self._guard.authorize(method, request, context)  # before any shard applies its part

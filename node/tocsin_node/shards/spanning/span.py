@@ -49,17 +49,26 @@ class Spans:
         self._confirmed: dict[int, Version] = {}
 
     async def run(
-        self, method: Method, request: Message, context: CallContext, merge: Merge, *, partial: bool
+        self,
+        method: Method,
+        request: Message,
+        context: CallContext,
+        merge: Merge,
+        *,
+        partial: bool,
+        namespaces: frozenset[str] | None = None,
     ) -> Message:
         """
         Args:
             partial: leave out the shards that cannot answer, and list them in `context.missing`.
+            namespaces: all that the result depends on. It is complete once their owners answer.
         """
         clock = self.node.replica.clock
         last_try_ms = clock.elapsed_ms() + 1_000 * min(MOVE_PATIENCE_S, context.timeout_s() / 2)
-        missing: set[int] = set()
+        missing: dict[int, RequestError] = {}
+        may_omit = partial or namespaces is not None
         while True:
-            span = Span(self.node, method, context, missing if partial else None)
+            span = Span(self.node, method, context, missing if may_omit else None)
             try:
                 response = await merge(span, request)
                 await self._confirm(span, stale_ok=method.is_local(request))
@@ -67,11 +76,15 @@ class Spans:
                 if error.reason not in ("NAMESPACE_MOVING", "WRONG_SHARD"):
                     raise
                 if clock.elapsed_ms() >= last_try_ms:
-                    if not partial or "shard" not in error.detail:
+                    if not may_omit or "shard" not in error.detail:
                         raise
-                    missing.add(int(error.detail["shard"]))
+                    missing.setdefault(int(error.detail["shard"]), error)
                 await asyncio.sleep(RETRY_S)
             else:
+                if missing and namespaces is not None and span.covers(namespaces):
+                    missing.clear()
+                if missing and not partial:
+                    raise next(iter(missing.values()))
                 context.missing = sorted(missing)
                 return response
 
@@ -103,11 +116,15 @@ class Span:
     """One attempt at a call.
 
     Attributes:
-        missing: the shards that are left out, or None if all must answer.
+        missing: the shards that are left out, each with its error; None if all must answer.
     """
 
     def __init__(
-        self, node: ShardNode, method: Method, context: CallContext, missing: set[int] | None
+        self,
+        node: ShardNode,
+        method: Method,
+        context: CallContext,
+        missing: dict[int, RequestError] | None,
     ) -> None:
         self.method = method
         self.context = context
@@ -116,7 +133,14 @@ class Span:
         if missing:
             self.shards = [shard for shard in self.shards if shard not in missing]
         self.versions: dict[int, Version] = {}
+        self._owned: dict[int, list[str]] = {}
         self._node = node
+
+    def covers(self, namespaces: frozenset[str]) -> bool:
+        """Whether the shards that have answered own all of these namespaces."""
+        left_out = self.missing or ()
+        owned = (names for shard, names in self._owned.items() if shard not in left_out)
+        return not namespaces.difference(*owned)
 
     async def ask_all(self, request: Message, **options: Any) -> dict[int, Reply]:
         return await self.ask(dict.fromkeys(self.shards, request), **options)
@@ -138,6 +162,7 @@ class Span:
             if self.versions.setdefault(shard, answer.version) != answer.version:
                 raise parts.moving(shard)
             self._check_shards(answer.shards)
+            self._owned[shard] = answer.owned
             return Reply(parse(answer.response), answer.notes, answer.version, answer.time_ms)
 
         replies = await self.each(requests, one)
@@ -163,7 +188,7 @@ class Span:
             except RequestError as error:
                 if self.missing is None or error.reason != "SHARD_UNAVAILABLE":
                     raise
-                self.missing.add(shard)
+                self.missing[shard] = error
                 return []
 
         tasks = {
