@@ -89,7 +89,9 @@ async def test_a_busy_move_can_be_aborted_or_forced(tmp_path, monkeypatch):
             waiting = await client.move_namespaces(["a"], to=0)
             await until(lambda: cluster.shards[1].servers["n1"].group.replica.state.moves.departure)
             repeated = await client.move_namespaces(["a"], to=0)
-            assert (repeated.id, repeated.detail) == (waiting.id, "waiting for 1 run")
+            assert (repeated.id, repeated.detail) == (waiting.id, f"waiting for 1 run: {run.name}")
+            with pytest.raises(FailedPrecondition, match="without --force; run tocsin shard abort"):
+                await client.move_namespaces(["a"], to=0, force=True)
             with pytest.raises(FailedPrecondition, match=f"move {waiting.id} is in progress"):
                 await client.move_namespaces(["b"], to=1)
             aborted = await client.wait_for_move(await client.abort_move(waiting.id))

@@ -53,6 +53,12 @@ class MoveService:
         running = state.moves.unfinished()
         left = [name for name in requested if home.shard_of(state, name) != target]
         if running is not None and home.is_repeat(running, left or requested, target):
+            if request.force and not running.force and running.state is MoveState.RUNNING:
+                raise RequestError(
+                    "SHARD_REFUSED",
+                    f"move {running.epoch} was started without --force; run tocsin shard abort, "
+                    "and then repeat this command",
+                )
             return shard_pb2.MoveNamespacesResponse(move=await self._described(running))
         if not left:
             move = _planned(Group(dict.fromkeys(requested, ""), 0, 0), target, target)

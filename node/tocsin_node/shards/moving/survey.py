@@ -12,13 +12,15 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.shards.moving import driver
 from tocsin_node.shards.moving.balance import Group
-from tocsin_node.shards.moving.driver import TRIES
 from tocsin_node.shards.procedures import Procedure, Procedures
 
 TIED = Procedure("move.tied", list[str], Group)  # without a forecast
 GROUPS = Procedure("move.groups", bool, list[Group])  # True: also namespaces without jobs
 PROGRESS = Procedure("move.progress", int, str)  # of an epoch
+
+RUNS_NAMED_MAX = 3
 
 _ACTIVITY = {
     Step.SEALED: "copying",
@@ -79,5 +81,22 @@ class Survey:
         what = " and ".join(f"{n} {noun}{'s' * (n > 1)}" for n, noun in counts if n)
         waiting = f"waiting for {what or f'shard {departure.target}'}"
         if departure.step is Step.WAITING:
-            return waiting
-        return f"starting no new runs, and {waiting} (try {departure.tries} of {TRIES})"
+            named = await self._long_runs(frozenset(departure.namespaces)) if runs else []
+            if not named:
+                return waiting
+            return f"{waiting}{':' if len(named) == runs else ', including'} {', '.join(named)}"
+        return f"starting no new runs, and {waiting} (try {departure.tries} of {driver.TRIES})"
+
+    async def _long_runs(self, namespaces: frozenset[str]) -> list[str]:
+        """The first few runs whose attempts are old enough to hold up a move."""
+        state, clock = self._replica.state, self._replica.clock
+        latest_ms = clock.now_ms() - driver.LEASE_AGE_MS
+        found: list[str] = []
+        async for names in TimeSlice(clock).parts(list(state.leases), 1_000):
+            for name in names:
+                run = state.runs.get(name) if namespace_of(name) in namespaces else None
+                if run and run.lease and run.lease.grant_time_ms <= latest_ms:
+                    found.append(name)
+            if len(found) >= RUNS_NAMED_MAX:
+                break
+        return found[:RUNS_NAMED_MAX]
