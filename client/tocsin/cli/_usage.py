@@ -12,7 +12,13 @@ from tocsin._specs.times import shown_duration, shown_elapsed
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
+from tocsin.cli._options import (
+    Settings,
+    global_options,
+    partial_option,
+    pass_settings,
+    stale_option,
+)
 from tocsin.cli._output import Column
 from tocsin.cli._values import DURATION
 from tocsin.usage import NamespaceUsage, ResourceUsage, UsageStatus
@@ -31,6 +37,7 @@ _ALWAYS_SHOWN = {"jobs": "JOBS", "pending_runs": "PENDING"}  # the others need -
     help="Maximum namespaces to list; 0 for all.",
 )
 @stale_option
+@partial_option
 @global_options
 @pass_settings
 def usage(settings: Settings, /, *, name: str | None, limit: int, stale: bool) -> None:
