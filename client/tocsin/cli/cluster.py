@@ -23,6 +23,7 @@ from tocsin.cli._health import (
 )
 from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
+from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import ApiError, NoLeader, Unavailable
 from tocsin.types import Backup, ClusterStatus, Member, NodeRole, QueueKind, Restored
@@ -195,9 +196,7 @@ def leader() -> None:
 
 @leader.command(short_help="Make another node the leader.")
 @click.argument("node", required=False, default="", shell_complete=_complete.nodes)
-@click.option(
-    "--shard", type=click.IntRange(0, 999_999), metavar="ID", help="Its shard.  [default: 0]"
-)
+@click.option("--shard", type=Whole(0, 999_999), metavar="ID", help="Its shard.  [default: 0]")
 @global_options
 @pass_settings
 def transfer(settings: Settings, /, *, node: str, shard: int | None) -> None:

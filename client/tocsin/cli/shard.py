@@ -10,6 +10,7 @@ import click
 from tocsin._transport.addresses import split_address
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
+from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.errors import FailedPrecondition, NotFound
@@ -22,7 +23,7 @@ SHARDS_MAX = 32
 NAMES_SHOWN_MAX = 5
 DEGRADED = 8
 
-_SHARD_ID = click.IntRange(0, 2**31 - 1)
+_SHARD_ID = Whole(0, 2**31 - 1)
 _TOKENS_WARNING = (
     "fencing tokens can be compared only within a shard: keep namespaces that write to the same "
     "fenced target together"
@@ -102,12 +103,10 @@ def find(settings: Settings, namespaces: Sequence[str]) -> None:
 
 
 @shard.command(short_help="Add shards, and print their ports.")
-@click.option(
-    "--count", type=click.IntRange(1, SHARDS_MAX - 1), default=1, help="How many shards to add."
-)
+@click.option("--count", type=Whole(1, SHARDS_MAX - 1), default=1, help="How many shards to add.")
 @click.option(
     "--port-offset",
-    type=click.IntRange(1, 65_535),
+    type=Whole(1, 65_535),
     help="Add this to each node's raft, api and http port. Default: ten times the shard's ID.",
 )
 @global_options

@@ -195,6 +195,10 @@ class GrpcPeers:
         avoid: set[str],
     ) -> bytes | None:
         """Asks each member at most once. Returns None if the shard has no serving leader."""
+        if self.certificates is None:  # an embedded node, which has no network and no other shard
+            if not self._leadership.serves:
+                raise _unavailable(shard, f"node {self._leadership.node_id} is not its leader")
+            return await self._procedures.serve(name, body)
         tried: set[str] = set()
         while chosen := await self.links.choose(shard, tried | avoid):
             member, address = chosen
