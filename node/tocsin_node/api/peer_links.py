@@ -65,7 +65,11 @@ class PeerLinks:
 
     async def watch(self, address: str, call: Awaitable[_T]) -> _T:
         """Waits for a call. Raises ConnectionLost if the process stops answering pings."""
-        answer = asyncio.ensure_future(call)
+
+        async def result() -> _T:
+            return await call
+
+        answer = spawn(result(), f"calling {address}", expected=(grpc.aio.AioRpcError,))
         try:
             while not (await asyncio.wait([answer], timeout=PING_AFTER_S))[0]:
                 ping = self._ping(address)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
@@ -36,7 +35,7 @@ class Links:
         if users is None:
             users = self.queue_jobs[queue] = Counter()
         if total := users.get(namespace, 0) + count:
-            users[sys.intern(namespace)] = total  # one string for all queues
+            users[namespace] = total
         else:
             del users[namespace]
             if not users:
