@@ -33,6 +33,7 @@ from tocsin_node.web.process import WebProcess
 
 LOOK_S = 0.1
 SCAN_EVERY = 5  # looks
+WEB_WAITS_MAX = 300  # looks, for home to start; the other shards then get a web process without it
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 WITH_STDIN = "--stop-with-stdin"
 HOME = 0  # The supervisor stays small by not importing the state machine.
@@ -85,6 +86,7 @@ class Supervisor:
         self._membership = Membership()
         self._web = WebProcess(config, node_id, lambda: self._membership)
         self._serving_web: asyncio.Task[None] | None = None
+        self._web_waits = 0
         self._is_ready = False
         self._stop = asyncio.Event()
 
@@ -146,7 +148,9 @@ class Supervisor:
         """The web process keeps run logs in home's folder, so it needs that to be there."""
         home = self._children[HOME]
         self._membership = home.report.membership or self._membership
-        may_start = home.is_settled and not home.report.removed
+        self._web_waits += 1
+        has_waited = home.is_settled or self._web_waits > WEB_WAITS_MAX
+        may_start = has_waited and not home.report.removed
         if self._serving_web is None and may_start and has_identity(self._home_folder):
             self._serving_web = keep_running(self._web.supervise, "supervising the web process")
 

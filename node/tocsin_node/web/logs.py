@@ -7,6 +7,7 @@ import codecs
 import contextlib
 import logging
 import re
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Annotated, Any, Literal
 
@@ -105,7 +106,7 @@ async def running(app: Starlette) -> AsyncIterator[None]:
             cleanup.callback(repair.close)
             cleanup.callback(keep_running(lambda: _expire(own), "deleting expired run logs").cancel)
             cleanup.callback(keep_running(lambda: _repair(app), "repairing run logs").cancel)
-        state.log_slots = {route.path: Turns(CALLS_MAX) for route in ROUTES}
+        state.log_slots = defaultdict(lambda: Turns(CALLS_MAX))
         state.logs = ClusterLogs(state.backend.call, ca, settings.node_id or None, store)
         cleanup.callback(state.logs.close)
         state.node_link.listen(state.logs.follow)
@@ -209,8 +210,15 @@ def _call(
     async def endpoint(request: Request) -> Response:
         token, state = token_of(request), request.app.state
         await state.logs.admit(token)  # first, so that strangers cannot occupy the slots
+        shards = state.backend.shards
         async with state.log_slots[path].slot(token):
-            return _json(await method(state.logs, token, await _argument(request, kind)))
+            argument = await _argument(request, kind)
+            if not shards.is_sharded:
+                return _json(await method(state.logs, token, argument))
+        # Calls that wait for a frozen shard must not hold the slots of the others.
+        group = shards.group(LocateLogRequest(run=argument.run))
+        async with state.log_slots[path, group].slot(token):
+            return _json(await method(state.logs, token, argument))
 
     return Route(path, endpoint, methods=["POST"])
 

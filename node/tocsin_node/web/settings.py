@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from tocsin._transport.oidc import App
 from tocsin_node.config import Config
+from tocsin_node.raft.errors import WrongDataDir
 from tocsin_node.security.reloading import NodeCertificates
+from tocsin_node.shards import folders
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -17,6 +20,7 @@ class Settings:
 
     Attributes:
         endpoints: API address by node id.
+        shards: the same for each shard other than home, as far as is known without asking home.
         ca: returns the cluster's current CA bundle; None if the cluster has no `auth:`.
         server_name: the TLS name for the credential files that users download, if not the default.
         hosts: names accepted in the Host header, in addition to loopback.
@@ -27,6 +31,7 @@ class Settings:
 
     endpoints: Mapping[str, str]
     listen: str
+    shards: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
     cluster_id: str | None = None
     ca: Callable[[], bytes] | None = None
     server_name: str = ""
@@ -50,6 +55,7 @@ class Settings:
         return cls(
             endpoints=config.api_addresses(),
             listen=node.listen_address("web"),
+            shards=_shards_on_disk(config, node_id),
             cluster_id=config.cluster_id,
             ca=(lambda: certificates.current.pem.ca) if certificates else None,
             hosts=frozenset(config.hosts()[node_id]),
@@ -66,3 +72,12 @@ class Settings:
             node_id=node_id,
             certificates=certificates,
         )
+
+
+def _shards_on_disk(config: Config, node_id: str) -> dict[int, Mapping[str, str]]:
+    found: dict[int, Mapping[str, str]] = {}
+    for shard in folders.shard_folders(config.data_dir, node_id):
+        with contextlib.suppress(WrongDataDir):  # the shard's own process reports it
+            offset = folders.read_plan(config, node_id, shard).port_offset
+            found[shard] = config.for_shard(shard, offset).api_addresses()
+    return found
