@@ -10,6 +10,7 @@ import pytest
 
 from tests.support import api
 from tests.support.shards import Sharded
+from tocsin_node.leader import leases
 from tocsin_node.shards import placing, triggers
 
 AWAY = 1
@@ -18,32 +19,32 @@ FILES = {
     *(f"service.test_{name}" for name in ("fence", "jobs", "limits", "queues", "runs")),
     *(f"service.test_trigger_{name}" for name in ("many", "stream")),
     *(f"service.access.test_{name}" for name in ("isolation", "needs", "params", "usage")),
+    "web.test_api",
 }
+LEASE_TEST = "test_a_lease_belongs_to_its_principal"
 # These keep all their namespaces in shard 1.
 TOGETHER = {
     "test_lists_and_watches_show_only_permitted_namespaces": "a tie",
     "test_a_dependency_needs_viewer_on_the_upstream": "a tie",
     "test_a_team_sees_only_its_own_namespaces_and_runs": "limits apply per shard",
     "test_namespaces_at_a_limit_come_first_and_are_those_that_are_rejected": "limits, too",
+    LEASE_TEST: "its worker sessions are opened by hand",
 }
 # These are not run on two shards. Neither are tests of leaders and followers, which use `three`.
 ONE_SHARD_ONLY = {
     "test_a_run_without_a_lease_does_not_pass": "a tie, through a fence that lives at home",
-    "test_a_watch_resumes_where_it_was": "a watch of all shards may repeat runs",
+    "test_a_watch_resumes_where_it_was": "a watch of all shards resumes by time, so may repeat",
     "test_every_frame_of_a_long_watch_can_be_resumed_from": "the same",
-    "test_before_every_member_understands_it_the_new_form_is_not_used": "shards need schema 6",
-    "test_a_filter_is_counted_first_and_then_done_in_slices": "reuses a request id across scopes",
-    "test_long_errors_for_a_full_batch_fit_in_one_response": "slow, and forwarding allows 10 s",
-    "test_many_names_are_several_entries_and_one_request": "slow",
-    "test_a_watch_from_before_what_was_dropped_is_told_to_begin_anew": "one shard's revisions",
-    "test_the_leader_exports_demand_and_on_request_usage": "reads one process's metrics",
-    "test_a_lease_belongs_to_its_principal": "holds an unconfirmed lease, which lasts 2 s",
-    "test_a_job_with_many_runs_is_deleted_in_slices": "slow",
-    "test_a_wide_change_survives_its_leader": "a leader change",
+    "test_a_watch_resumes_and_ends_with_its_connection": "the same",
 }
 
 
 class _SessionsAway(api.TokenChannel):
+    def unary_unary(self, *args, **kwargs):
+        """A forwarded call without a deadline gets 10 s, which a busy machine can exceed."""
+        call = self.__getattr__("unary_unary")(*args, **kwargs)
+        return lambda *a, timeout=None, **k: call(*a, timeout=timeout or 3 * api.DEADLINE_S, **k)
+
     def stream_stream(self, path, *args, **kwargs):
         call = self._channel.stream_stream(path, *args, **kwargs)
         pin = [("tocsin-shard", str(AWAY))] if path.endswith("/Session") else []
@@ -68,6 +69,10 @@ class TwoShards(api.Cluster):
         for shard in self.sharded.shards.values():
             await shard.stop()
 
+    async def leader(self):
+        await self.sharded.leader()
+        return await super().leader()
+
     async def stop_node(self, node_id):
         for shard in self.sharded.shards.values():
             await shard.stop_node(node_id)
@@ -88,4 +93,6 @@ def layout(request, monkeypatch):
         monkeypatch.setattr(api, "Cluster", TwoShards)
         monkeypatch.setattr(api, "TokenChannel", _SessionsAway)
         monkeypatch.setattr(placing, "least_loaded", lambda state, loads: next(turns))
+        if request.function.__name__ == LEASE_TEST:  # it never confirms its lease
+            monkeypatch.setattr(leases, "UNCONFIRMED_MS", int(api.DEADLINE_S * 1_000))
         monkeypatch.setattr(triggers, "ANSWER_WITHIN_S", api.DEADLINE_S)

@@ -48,7 +48,7 @@ from tocsin_node.service._pages import (
 )
 from tocsin_node.service._run_order import RunOrder
 from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps, Wide
-from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.base import all_answers
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
@@ -208,15 +208,13 @@ class RunService:
                 )
             )
         wide = _wide(request, context.caller, faults, retry=False, reason=reason)
-        body = digest("CancelRuns", request.parent, request.filter, reason)
-        return run_pb2.CancelRunsResponse(**await self._sweep(request, wide, body, faults, context))
+        return run_pb2.CancelRunsResponse(**await self._sweep(request, wide, faults, context))
 
     async def RetryRuns(  # noqa: N802
         self, request: run_pb2.RetryRunsRequest, context: CallContext
     ) -> run_pb2.RetryRunsResponse:
         current = request.current_definition
-        method = "RetryRuns/current" if current else "RetryRuns"
-        method += "/ignore-needs" * request.ignore_needs + "/downstream" * request.downstream
+        method = _retry_method(request)
         faults = Violations()
         names = run_names(request, faults)
         if request.filter and request.downstream:
@@ -249,8 +247,28 @@ class RunService:
         wide = dataclasses.replace(
             wide, current_definition=current, ignore_needs=request.ignore_needs
         )
-        body = digest(method, request.parent, request.filter)
-        return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, body, faults, context))
+        return run_pb2.RetryRunsResponse(**await self._sweep(request, wide, faults, context))
+
+    async def check_sweep_id(self, request: _ChangeRequest, context: CallContext) -> None:
+        """Raises REQUEST_ID_REUSED if this shard knows the id from another request.
+
+        Without authentication, all namespaces share their request ids, although a sharded cluster
+        records them by namespace.
+        """
+        await self._fresh(False, context)
+        requests, reason = self._replica.state.requests, getattr(request, "reason", "")
+        body = _sweep_digest(request, admission.note(reason, "reason", Violations()))
+        key = self._key(context, request.request_id, body, namespace_of(request.parent))
+        if (known := requests.find(key)) is not None:
+            is_reused = known.digest != key.digest
+        else:
+            ids = (f"{owner}/{key.id}" for owner in requests.owners)
+            is_reused = context.caller is ANONYMOUS and (
+                key.id in requests or any(each in requests for each in ids)
+            )
+        if is_reused:
+            message = f"request id {key.id} was used for another request; use a new id"
+            raise RequestError("REQUEST_ID_REUSED", message)
 
     async def _retry_downstream(
         self, request: run_pb2.RetryRunsRequest, retried: list[str], context: CallContext
@@ -350,7 +368,6 @@ class RunService:
         self,
         request: _ChangeRequest,
         wide: Wide,
-        body: bytes,
         faults: Violations,
         context: CallContext,
     ) -> dict[str, Any]:
@@ -367,6 +384,9 @@ class RunService:
                     run_pb2.MatchedJob(job=job, run_count=count) for job, count in most
                 ],
             }
+        if request.parent and self._replica.state.sharding.is_sharded:
+            await self.check_sweep_id(request, context)
+        body = _sweep_digest(request, wide.reason)
         key = self._key(context, request.request_id, body, namespace_of(request.parent))
         swept = await self._sweeps.change(key, wide, timeout=context.timeout_s())
         if swept.done and not request.parent:
@@ -541,6 +561,17 @@ class _Watch:
     # Revisions with the runs whose last change they were, oldest first, when it began far back.
     backlog: deque[tuple[int, list[str]]] = field(default_factory=deque)
     backlog_until: int = 0
+
+
+def _retry_method(request: run_pb2.RetryRunsRequest) -> str:
+    method = "RetryRuns/current" if request.current_definition else "RetryRuns"
+    return method + "/ignore-needs" * request.ignore_needs + "/downstream" * request.downstream
+
+
+def _sweep_digest(request: _ChangeRequest, reason: str) -> bytes:
+    if isinstance(request, run_pb2.RetryRunsRequest):
+        return digest(_retry_method(request), request.parent, request.filter)
+    return digest("CancelRuns", request.parent, request.filter, reason)
 
 
 async def _is_set_within(event: asyncio.Event, timeout: float) -> bool:

@@ -9,6 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.access import secured
 from tests.support.api import config, create, free_address, running
+from tests.support.two_shards import AWAY
 from tocsin.v1 import usage_pb2
 from tocsin_node.monitoring import leader_series
 from tocsin_node.service.usage import metrics, service
@@ -87,15 +88,17 @@ async def test_the_leader_exports_demand_and_on_request_usage(tmp_path, monkeypa
     monkeypatch.setattr(leader_series, "CHECK_S", 0.01)
     monkeypatch.setattr(metrics, "QUEUES_EVERY_S", 0.02)
     monkeypatch.setattr(metrics, "NAMESPACES_EVERY_S", 0.02)
-    address = free_address()
     settings = config(tmp_path, more="metrics: {namespaces: true}" if namespaces else "")
-    node = settings.nodes[0].model_copy(update={"http_address": address})
+    node = settings.nodes[0].model_copy(update={"http_address": free_address()})
 
-    def scrape():
+    def scrape(address):
         with urllib.request.urlopen(f"http://{address}/metrics", timeout=10) as response:
             families = text_string_to_metric_families(response.read().decode())
         samples = (sample for family in families for sample in family.samples)
-        return {(each.name, *sorted(each.labels.values())): each.value for each in samples}
+        return {(each.name, *label_values(each)): each.value for each in samples}
+
+    def label_values(sample):
+        return sorted(value for _, value in sample.labels.items() - {("shard", str(AWAY))})
 
     expected = {
         ("tocsin_queue_upcoming", "15m", "mail"): 1,
@@ -109,5 +112,5 @@ async def test_the_leader_exports_demand_and_on_request_usage(tmp_path, monkeypa
         await create(cluster.stubs["n1"], "red/a", queue="mail", schedules=schedules)
         found = {}
         while not expected.items() <= found.items():
-            found = await asyncio.to_thread(scrape)
+            found = await asyncio.to_thread(scrape, cluster.servers["n1"].node.http_address)
     assert any(name.startswith("tocsin_namespace_") for name, *_ in found) == namespaces

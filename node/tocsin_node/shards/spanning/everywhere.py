@@ -17,14 +17,18 @@ from tocsin_node.shards.spanning import parts, totals
 from tocsin_node.shards.spanning.batches import interrupted
 from tocsin_node.shards.spanning.span import Span, Spans
 
+CHECK_ID = "check id"  # as the position of a sweep's part: only check its request id
+
 
 async def sweep(spans: Spans, method: Method, request: Any, context: CallContext) -> Message:
-    """Changes nothing if a shard is already known to be unavailable."""
+    """Changes nothing if a shard is unavailable, or knows the id from another request."""
     is_begun = False
 
     async def merge(span: Span, request: Any) -> Message:
         nonlocal is_begun
         await span.each(span.shards, span.probe)
+        if not request.validate_only:
+            await span.ask_all(request, position=CHECK_ID)
         is_begun = True
         return totals.swept([reply.response for reply in (await span.ask_all(request)).values()])
 

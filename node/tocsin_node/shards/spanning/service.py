@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from tocsin.v1 import queue_pb2
+from tocsin.v1 import queue_pb2, run_pb2
 from tocsin_node.admission import PAGE_SIZE_MAX
 from tocsin_node.core.model import ScopeKind
 from tocsin_node.service.access.guard import Guard
@@ -163,8 +163,8 @@ class Spanning:
             service = getattr(services, read.service)
             parts.readers[name] = plain(getattr(service, name.partition("/")[2]))
         parts.readers |= {
-            "RunService/CancelRuns": plain(runs.CancelRuns),
-            "RunService/RetryRuns": plain(runs.RetryRuns),
+            "RunService/CancelRuns": functools.partial(self._own_sweep, runs.CancelRuns),
+            "RunService/RetryRuns": functools.partial(self._own_sweep, runs.RetryRuns),
             "RunService/ExportRuns": export.ShardExport(replica, services.slices, runs).read,
             "AccessService/ListAccessEvents": access_log.ShardLog(replica, services.access).read,
             "UsageService/ListUsage": self._own_usage,
@@ -197,6 +197,14 @@ class Spanning:
     async def _remove_host(self, method: Method, request: Any, context: CallContext) -> Message:
         self._guard.authorize(method, request, context)
         return await everywhere.remove_host(self._node, method, request, context)
+
+    async def _own_sweep(
+        self, handler: Any, request: Any, context: CallContext, position: str | None
+    ) -> Any:
+        if position != everywhere.CHECK_ID:
+            return await handler(request, context), None
+        await self._services.runs.check_sweep_id(request, context)
+        return run_pb2.CancelRunsResponse(), None  # empty, so it also decodes as a retry's
 
     async def _own_usage(self, request: Any, context: CallContext, position: None) -> Any:
         response, *notes = await self._services.usage.page(request, context, self._holds)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 
 from tocsin_node.core.movement import Arrival, ArrivalStep
 from tocsin_node.replica import Changes, Replica
@@ -25,6 +25,7 @@ class Timeline:
         self.arrivals: dict[str, int] = {}
         self._arrival: Arrival | None = None
         self._indexes, self._times = array("q"), array("q")
+        self._is_last_fixed = False
         replica.subscribe(self._on_changes)
 
     def index_at(self, time_ms: int) -> int:
@@ -37,9 +38,16 @@ class Timeline:
         at = bisect_right(self._indexes, index)
         return max(0, self._times[at - 1] - 1) if at else 0
 
+    def time_from(self, index: int) -> int:
+        """The earliest time for which `index_at` is, and stays, at least this applied index."""
+        at = min(bisect_left(self._indexes, index), len(self._indexes) - 1)
+        self._is_last_fixed |= at == len(self._indexes) - 1
+        return self._times[at] if self._times else 0
+
     def _on_changes(self, changes: Changes) -> None:
         state, indexes, times = changes.state, self._indexes, self._times
-        if len(times) > 1 and times[-2] // WINDOW_MS == state.time_ms // WINDOW_MS:
+        is_fixed, self._is_last_fixed = self._is_last_fixed, False
+        if len(times) > 1 and times[-2] // WINDOW_MS == state.time_ms // WINDOW_MS and not is_fixed:
             indexes[-1], times[-1] = state.index, state.time_ms
         else:
             if len(times) >= MARKS_MAX:

@@ -34,6 +34,8 @@ BEGINNING = TIME_BASE + 1  # before every change
 
 # Given a log index: its time, and whether the changes since are kept. Empty if it lies ahead.
 _LOCATE = Procedure("spanning.locate", int, list[tuple[int, bool]])
+# The oldest revision from which the process that serves this node's watches can resume.
+_OLDEST = Procedure("spanning.oldest", bool, int, any_node=True)
 
 _Frames = AsyncGenerator[WatchRunsResponse, None]
 
@@ -47,6 +49,7 @@ class ShardWatches:
         self._ticks = ticks
         self._timeline = Timeline(node.replica)
         node.procedures.add(_LOCATE, self._locate)
+        node.procedures.add(_OLDEST, self._oldest)
 
     async def frames(self, request: WatchRunsRequest, context: CallContext) -> _Frames:
         timeline, revision, index = self._timeline, request.from_revision, 0
@@ -96,16 +99,40 @@ class ShardWatches:
         state = self._replica.state
         if index > state.index:
             return []
-        restored = state.restored.index if state.restored else 0
-        return [
-            (self._timeline.time_at(index), index >= max(restored, state.feed.dropped_revision))
-        ]
+        return [(self._timeline.time_at(index), index >= self._oldest_index())]
+
+    async def _oldest(self, _: bool) -> int:
+        index = self._oldest_index()
+        return max(BEGINNING, TIME_BASE + self._timeline.time_from(index)) if index else BEGINNING
+
+    def _oldest_index(self) -> int:
+        state = self._replica.state
+        return max(state.restored.index if state.restored else 0, state.feed.dropped_revision)
 
 
 async def watch_all(
     node: ShardNode, method: Method, request: WatchRunsRequest, context: CallContext
 ) -> _Frames:
     """Merges the watches of all shards. It ends with the first error of any of them."""
+    try:
+        async with aclosing(_merged(node, method, request, context)) as frames:
+            async for frame in frames:
+                yield frame
+    except RequestError as error:
+        if error.reason != "REVISION_COMPACTED":
+            raise
+        # A shard's own oldest revision is a log index, which says nothing about the others.
+        span = Span(node, method, context, None)
+        oldest = await span.each(
+            span.shards, lambda shard: node.peers.call(shard, _OLDEST, True, timeout_s=PROBE_S)
+        )
+        detail = {"oldest_revision": str(max(oldest.values()))}
+        raise RequestError(error.reason, error.message, detail=detail) from error
+
+
+async def _merged(
+    node: ShardNode, method: Method, request: WatchRunsRequest, context: CallContext
+) -> _Frames:
     lenient = False
     if 0 <= request.from_revision < TIME_BASE:
         start, lenient = await _start(node, method, request.from_revision, context)
