@@ -204,6 +204,8 @@ async def store_jobs(
     minutes_apart = 1 + int(options.jitter + options.margin * options.jobs / 6_000) // 60
     due_times_s = [first_s + 60 * minutes_apart * firing for firing in range(options.firings)]
     jobs = workload.jobs(options.jobs, due_times_s)
+    if getattr(options, "by_team", False):
+        jobs = iter(sorted(jobs, key=lambda job: job.name.partition("/")[0]))
     stored_s = await store(_interleaved(jobs, options.jobs, extra_jobs(first_s)))
     if time.time() > first_s - 0.6:
         raise set_up_late(f"storing the jobs took {stored_s:.0f} s")

@@ -42,6 +42,7 @@ def main() -> None:
     add("--shards", type=int, default=4, help="including home")
     add("--rounds", type=int, default=1)
     add("--idle-s", type=float, default=5, help="how long to measure the empty cluster")
+    add("--by-team", action="store_true", help="store one team's jobs after another's")
     add("--only", choices=KINDS, help="run one herd, and compare nothing")
     parser.set_defaults(jobs=100_000, firings=1, sessions=0, readers=1, kill_leader=False)
     options = mixed.checked_options(parser, sys.argv[1:])
