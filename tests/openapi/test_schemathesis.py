@@ -12,6 +12,7 @@ EXAMPLES = os.environ.get("EXAMPLES", "15")
 
 # Random names rarely exist and random ids are rarely valid, so most requests get working ones.
 # A member's addresses are never random, because the node would connect to them.
+# Nor is a shard added, because its processes would take random ports.
 HOOKS = """
 import zlib
 import schemathesis
@@ -20,6 +21,8 @@ import schemathesis
 def before_call(context, case, kwargs):
     if case.path.endswith("/AddMember"):
         case.body = {}
+    if case.path.endswith("/AddShard"):
+        case.body = {"portOffset": -1}
     if isinstance(case.body, dict) and zlib.crc32(ascii(case.body).encode()) % 4:
         for field in ("requestId", "pageToken", "parent", "filter"):
             case.body.pop(field, None)
