@@ -35,7 +35,9 @@ def pin(shard):
 def set_phase(state, namespace, phase, peer=0):
     """Stands in for a step of a move, on a shard of one member."""
     known = state.sharding.ownership.get(namespace)
-    state.sharding.put(Ownership(namespace, known.epoch if known else 10**6, phase, peer))
+    # A release belongs to a move, whose epoch is later than that of the placement.
+    epoch = known.epoch + (phase is Phase.RELEASED) if known else 10**6
+    state.sharding.put(Ownership(namespace, epoch, phase, peer))
 
 
 def test_a_method_of_an_owner_can_name_a_namespace():
