@@ -131,7 +131,10 @@ def check_queries(client):
         grouped = re.findall(r"\w+", " ".join(re.findall(r"by \((.*?)\)", expression)))
         for selector in re.findall(r"\b(?:tocsin_\w+|up)(?:\{.*?\})?", expression):
             series = until(selector, lambda selector=selector: query(client, selector))
-            assert series[0]["metric"].keys() >= set(grouped), expression
+            # The queries group by shard too, a label that only a sharded cluster has.
+            labels = series[0]["metric"].keys()
+            assert labels >= set(grouped) - {"shard"}, expression
+            assert "shard" not in labels, expression
     until("no alert holds", lambda: not any(query(client, alert) for alert in alerts))
     print(f"{len(panels)} dashboard queries, {len(alerts)} alerts")
 
