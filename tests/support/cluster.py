@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import subprocess
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tocsin import ApiError, AsyncClient
 from tocsin_node.verify.scratch import Scratch
@@ -33,8 +36,20 @@ class Cluster:
         return AsyncClient(str(self.scratch.config), credentials=self.scratch.credentials)
 
     def start(self) -> None:
+        """Starts all nodes, and returns when each listens or has exited."""
         for node_id in self.scratch.node_ids:
             self.scratch.start_node(node_id)
+        self.until_listening(*self.scratch.node_ids)
+
+    def until_listening(self, *node_ids: str) -> None:
+        """On a busy machine, a node can take longer to start than a client waits."""
+        deadline = time.monotonic() + PATIENCE_S
+        for node_id in node_ids:
+            nodes = yaml.safe_load(self.scratch.config_of(node_id).read_text())["nodes"]
+            address = next(node["api"] for node in nodes if node["id"] == node_id)
+            while node_id not in self.scratch.dead() and not _accepts(address):
+                assert time.monotonic() < deadline, f"not listening: {self.scratch.tail(node_id)}"
+                time.sleep(0.05)
 
     async def leader(self, client: AsyncClient) -> str:
         """The node that says of itself that it leads."""
@@ -76,6 +91,15 @@ class Cluster:
             timeout=PATIENCE_S,
             check=False,
         )
+
+
+def _accepts(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), timeout=1).close()
+    except OSError:
+        return False
+    return True
 
 
 @contextmanager
