@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import time
-from pathlib import Path
+from collections.abc import Callable, Iterator
 
 
 def used_s() -> float:
@@ -11,9 +13,25 @@ def used_s() -> float:
     return time.process_time()
 
 
-def runnable_s() -> float:
-    """Total time that the calling thread has waited on a run queue; 0 if the kernel omits it."""
+@contextlib.contextmanager
+def runnable_clock() -> Iterator[Callable[[], float]]:
+    """Reads the total time that the calling thread has waited on a run queue, in seconds.
+
+    The time is 0 if the kernel omits it. The file stays open, since opening it costs the most.
+    """
+
+    def read() -> float:
+        try:
+            return int(os.pread(descriptor, 128, 0).split()[1]) / 1e9
+        except (OSError, IndexError, ValueError):
+            return 0.0
+
     try:
-        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
-    except (OSError, IndexError, ValueError):
-        return 0.0
+        descriptor = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
+    except OSError:
+        yield lambda: 0.0
+        return
+    try:
+        yield read
+    finally:
+        os.close(descriptor)

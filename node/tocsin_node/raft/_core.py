@@ -62,6 +62,7 @@ APPLY_SLICE_S = 0.004
 APPLY_ENTRIES_MAX = 1_000  # looked up for a pass: a node that starts may have very many to apply
 # When a node stands for election after its link to the leader has closed: soon, and not in step.
 LOST_LEADER_S = (0.01, 0.1)
+DEADLINE_MARGIN_S = 0.002  # the library acts only once a deadline has passed
 _NEVER = 2**62
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
@@ -489,6 +490,16 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether a pass would find something to commit, to send or to apply."""
         return self.applied_index() < self.commit_index() or self.can_go_on()
 
+    def time_to_deadline(self) -> float:
+        """Seconds until a heartbeat or an election is due; 0 while no leader is known."""
+        if self.is_leader():
+            deadline = self._SyncObj__newAppendEntriesTime
+        elif self._getLeader() is not None:
+            deadline = self._SyncObj__raftElectionDeadline
+        else:
+            return 0.0
+        return float(deadline) - self.now() + DEADLINE_MARGIN_S
+
     def has_backlog(self) -> bool:
         """Whether a peer lacks entries that its link has room for now."""
         if not self.is_leader():
@@ -577,6 +588,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             # Not in step with the others, who have lost it at the same moment.
             lost = self.now()
             self._SyncObj__raftElectionDeadline = lost + random.uniform(*LOST_LEADER_S)  # noqa: S311
+            self._hooks.on_progress()
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
         # Asked exactly when an election is due. One that the leader asked for needs no leave.

@@ -113,8 +113,10 @@ __all__ = [
     "WrongDataDir",
 ]
 
-# A pass runs after every reason for one; the timer only notices deadlines of the core.
-TIMER_PERIOD_S = 0.020
+# A pass runs after every reason for one. Otherwise the engine sleeps until the core's next
+# deadline, within these bounds: waking up is most of an idle node's cost.
+SLEEP_MIN_S = 0.020
+SLEEP_MAX_S = 0.250
 # After a longer gap between passes, what peers sent meanwhile is read before deadlines are judged.
 STALL_S = 0.150
 DISK_CHECK_S = 1.0
@@ -225,6 +227,7 @@ class Engine:
         self._core: RaftCore | None = None
         self._running = False
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_time = 0.0
         self._kicked = False
         self._last_pass = 0.0
 
@@ -712,7 +715,7 @@ class Engine:
             self._loop.call_soon(self._pass)
 
     def _on_timer(self) -> None:
-        self._timer = self._loop.call_later(TIMER_PERIOD_S, self._on_timer)
+        self._timer = None
         if self._loop.time() - self._disk_checked > DISK_CHECK_S:
             self._disk_checked = self._loop.time()
             if self._disk_care is not None:
@@ -730,7 +733,18 @@ class Engine:
             self._snapshots.prune_transfers(self._core.needs_snapshot)
         if self._membership is not None:
             self._membership.promote_if_ready()
+        if self._journal is not None and self._journal.dirty and self.is_serving:
+            self._wake_within(0)  # `check_disk_speed` is timing the sync
         self._pass()
+
+    def _wake_within(self, seconds: float) -> None:
+        when = self._loop.time() + min(max(seconds, SLEEP_MIN_S), SLEEP_MAX_S)
+        if self._timer is not None:
+            if self._timer_time <= when + SLEEP_MIN_S:
+                return
+            self._timer.cancel()
+        self._timer = self._loop.call_at(when, self._on_timer) if self._running else None
+        self._timer_time = when
 
     def _pass(self) -> None:
         # Cleared first, so that a reason arising during this pass leads to another.
@@ -759,6 +773,7 @@ class Engine:
             self._fail(error)
         finally:
             self._last_pass = self._loop.time()
+            self._wake_within(0 if self._turns else self._core.time_to_deadline())
 
     def _is_running(self) -> bool:
         return self._running
@@ -901,6 +916,7 @@ class Engine:
         """Waits for the end of the next pass."""
         future: asyncio.Future[None] = self._loop.create_future()
         self._turns.append(future)
+        self._wake_within(0)
         await future
         if not self._running:
             raise EngineStopped(f"node {self._id} has stopped")

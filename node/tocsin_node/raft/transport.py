@@ -246,6 +246,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._tls = tls
         self._listener: socket.socket | None = None
         self._links: dict[str, _Link] = {}
+        self._link_ended = asyncio.Event()
         self._greeting: dict[_Link, None] = {}  # An ordered set: the oldest comes first.
         self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
@@ -348,6 +349,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             if overdue or (waited and peer.id < self._members.own.id):
                 await self._call_once(peer, dialer)
             await asyncio.sleep(self._options.connect_retry_s)
+            while self.is_linked(peer):
+                waited = 0
+                self._link_ended.clear()
+                await self._link_ended.wait()
 
     def _is_greeting(self, peer: PeerNode) -> bool:
         return any(link.expected is peer for link in self._greeting)
@@ -658,6 +663,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         node = link.node
         if node is not None and self._links.get(node.id) is link:
             del self._links[node.id]
+            self._link_ended.set()
             if link.spoken:
                 logger.info("%s: connection to node %s closed", self._members.own.id, node.id)
             self._onNodeDisconnected(node)

@@ -77,30 +77,31 @@ class LoopMonitor:
             target=self._sample, args=arguments, name="loop-monitor", daemon=True
         ).start()
         try:
-            before = self._usage()
-            while True:
-                self._tick_s, self._stacks = before.wall, Counter()
-                await asyncio.sleep(TICK_S)
-                now = self._usage()
-                self._report(Usage(*(new - old for new, old in zip(now, before, strict=True))))
-                before = now
+            with cpu.runnable_clock() as runnable_s:
+                before = self._usage(runnable_s())
+                while True:
+                    self._tick_s = before.wall
+                    await asyncio.sleep(TICK_S)
+                    now = self._usage(runnable_s())
+                    self._report(before, now)
+                    self._stacks.clear()
+                    before = now
         finally:
             stop.set()
 
-    def _usage(self) -> Usage:
+    def _usage(self, runnable_s: float) -> Usage:
         now_s = self._elapsed_ms() / 1_000
-        return Usage(now_s, cpu.used_s(), cpu.runnable_s(), self._frozen_s(now_s))
+        return Usage(now_s, cpu.used_s(), runnable_s, self._frozen_s(now_s))
 
     def _frozen_s(self, now_s: float) -> float:
         sampled_s, frozen_s = self._sampler
         return frozen_s + max(0.0, now_s - sampled_s - SAMPLE_S)
 
-    def _report(self, used: Usage) -> None:
-        lag_s = max(0.0, used.wall - TICK_S)
-        cause = used.cause() if lag_s >= STALL_S else None
-        if self._observe is not None:
-            self._observe(lag_s, cause)
-        if cause is not None:
+    def _report(self, before: Usage, now: Usage) -> None:
+        lag_s, cause = max(0.0, now.wall - before.wall - TICK_S), None
+        if lag_s >= STALL_S:
+            used = Usage(*(new - old for new, old in zip(now, before, strict=True)))
+            cause = used.cause()
             stacks = self._stacks.copy().most_common(1)
             log.warning(
                 "event loop stalled for %d ms (cause: %s; CPU used: %d ms)%s",
@@ -109,6 +110,8 @@ class LoopMonitor:
                 used.cpu * 1_000,
                 f" in {stacks[0][0]}" if stacks else "",
             )
+        if self._observe is not None:
+            self._observe(lag_s, cause)
 
     def _sample(self, thread_id: int, stop: threading.Event) -> None:
         while not stop.wait(SAMPLE_S):

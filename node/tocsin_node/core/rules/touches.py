@@ -20,7 +20,8 @@ _Names = Callable[[State, Any], Sequence[str]]
 def namespaces(state: State, command: c.Command | Group) -> Collection[str]:
     """The namespaces that a command touches, in an order that follows from the command."""
     found = names(state, command)
-    if len(found) > 1 and namespace_of(min(found)) == namespace_of(max(found)):
+    may_be_one = len(found) > 1 and namespace_of(found[0]) == namespace_of(found[-1])
+    if may_be_one and namespace_of(min(found)) == namespace_of(max(found)):
         found = found[:1]  # every name between these two has the same namespace
     return dict.fromkeys([name.partition("/")[0] for name in found])
 
