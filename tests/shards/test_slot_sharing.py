@@ -237,3 +237,14 @@ def test_idle_credit_is_spread_again_and_workers_leave_single_slots_at_different
     assert sum(share.credit for share in world.shares) == 8
     worlds = [World(seed, 1, quick(4), None) for seed in range(4)]
     assert [sum(each.shares[at].credit for each in worlds) for at in range(4)] == [1, 1, 1, 1]
+
+
+def test_spare_credit_waits_for_a_portion_and_then_goes_to_one_shard():
+    sharing = Sharing(0)
+    shares = [sharing.join(at) for at in range(4)]
+    for share in shares:
+        sharing.reported(share, 0, backlog=True)
+    sharing.balance(99, 1, portion=100)
+    assert [share.credit for share in shares] == [0, 0, 0, 0]
+    sharing.balance(100, 1, portion=100)
+    assert sorted(share.credit for share in shares) == [0, 0, 0, 100]

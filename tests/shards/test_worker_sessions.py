@@ -13,6 +13,7 @@ from tocsin import Worker
 from tocsin.errors import NotAllowed
 from tocsin.v1 import worker_pb2
 from tocsin.worker import _session, _sharing
+from tocsin.worker._flow_control import WINDOW_FIRST
 
 __all__ = ["kit"]
 
@@ -266,3 +267,9 @@ async def test_only_a_refusal_by_home_ends_the_worker(shards, caplog):
     home.end()
     with pytest.raises(NotAllowed):
         await shards.served.finished()
+
+
+async def test_all_shards_together_get_one_window_of_credit(shards):
+    home, other = await shards.start(slots=10 * WINDOW_FIRST)
+    await home.credit(WINDOW_FIRST // 2, 0)
+    await other.credit(WINDOW_FIRST // 2, 0)

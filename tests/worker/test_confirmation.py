@@ -97,3 +97,13 @@ async def test_a_worker_reports_the_newest_token_that_it_started_and_forgot(kit)
     first.end()
     hello = await (await node.accept()).frame("hello")
     assert (list(hello.held), hello.forgotten_token) == ([], 9)
+
+
+async def test_a_confirmed_lease_is_renewed_by_the_regular_heartbeats(kit) -> None:
+    _, stream, started, ahead = await assigned(kit, sends_confirmations=True)
+    stream.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[9]))
+    await kit.until(lambda: started)
+    before = len(stream.of_kind("heartbeat"))
+    ahead[0] = 20
+    await stream.until(lambda: len(stream.of_kind("heartbeat")) > before + 1)
+    assert [item.lease.run for item in stream.of_kind("heartbeat")[-1].items] == [RUN]

@@ -48,3 +48,11 @@ def test_what_begins_late_halves_the_window_once_for_all_that_waited() -> None:
         pace.begun([2 * LATE], 20.0 + second)
     assert pace.window == WINDOW_MIN
     assert Pace(1).window == 1
+
+
+def test_credit_comes_in_portions_only_while_the_window_is_the_limit() -> None:
+    pace = Pace(10 * WINDOW_FIRST)
+    pace.free(9 * WINDOW_FIRST, WINDOW_FIRST - 1)
+    assert pace.portion() == WINDOW_FIRST // 2
+    pace.free(5, 0)
+    assert pace.portion() == 1

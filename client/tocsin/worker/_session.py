@@ -29,7 +29,6 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Terms
 from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, TICK, Connection
-from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._sharing import Share
@@ -44,10 +43,11 @@ REPORTS_IN_FLIGHT_MAX = 8  # frames of reports that are not answered yet
 REPORTS_WAITING_MAX = 1_000  # reports that have not left; with more to tell, it takes no more runs
 REPORT_EVERY = 0.01  # seconds between two frames of reports, unless they fill one
 REPORT_BEHIND = 0.1  # the same while one before is not answered: each costs the node its share
+REPORT_BUSY = 0.25  # seconds that reports gather while more runs wait for their handlers
 COALESCE = 0.02  # seconds between two credit frames
 COALESCE_LITTLE = 0.1  # the same while the leader knows of most of the room here
 NAME_AFTER = 0.25  # seconds until a heartbeat names a new lease, in case no Confirmed frame comes
-ENDED_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it has ended
+IDLE_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it is not running
 STALL = 1.0  # seconds in which nothing here ran, after which leases are renewed at once
 ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
@@ -124,7 +124,6 @@ class Session:
         self._unconfirmed: list[Assigned] = []
         self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
         self._unbegun: deque[Lease] = deque()  # running, as far as is known here
-        self._pace = Pace(identity.slots)
         self._unacknowledged: dict[Key, Ended] = {}
         # Those of them not yet sent on this stream, and some that nobody waits for any more.
         self._unsent: deque[Ended] = deque()
@@ -201,6 +200,8 @@ class Session:
     def ended(self, ends: Sequence[Ended]) -> None:
         """Attempts are over, their slots are free, and this is what to tell the leader of them."""
         running, unacknowledged = self._running, self._unacknowledged
+        if not self._unsent:
+            self._unsent_since = self._clock()
         is_usual = not (self._checkpoints.pending or self._void or self._lost)
         for end in ends:
             lease = end[0]
@@ -350,7 +351,7 @@ class Session:
         self._heartbeat_sent = float("-inf")  # one that names everything
         self._heartbeat_extra = float("-inf")  # any
         self._report_seq = 0
-        self._reports_sent = float("-inf")
+        self._reports_sent = self._unsent_since = float("-inf")
         self._unanswered: dict[int, list[Ended]] = {}  # frames of reports, by number
         self._groups = False  # whether the leader reads what reports have in common
         self._batch_max = BATCH_DEFAULT
@@ -640,26 +641,21 @@ class Session:
         return min(self._heartbeat_due(), self._credit_due(), self._reports_due())
 
     def _heartbeat_due(self) -> float:
-        """What goes on for longer is confirmed soon, several at once; else the interval counts."""
+        """Soon while a new lease is unconfirmed, and otherwise at the interval."""
         due = self._heartbeat_sent + self._heartbeat_every
         unnamed = self._unnamed
         while unnamed:
             first = unnamed[0]
-            if not (first.finished or first.dropped):
+            if _awaits_confirmation(first):
                 since = max(self._heartbeat_extra, first.received)
                 return min(due, since + self._name_after)
             unnamed.popleft()
         return due
 
     def _heartbeat(self, now: float) -> worker_pb2.Heartbeat | None:
-        """Names every lease at its interval, and between them only new ones; None: there are none.
-
-        That an assignment has arrived the leader knows by the credit that follows it. So what has
-        ended is not named: its report is on the way, and says more. Where that takes long, it is
-        named after all, before the leader takes the silence for this worker's.
-        """
+        """Names the held leases at the interval, and in between only unconfirmed ones, if any."""
         self._heartbeat_extra = now
-        held = [lease for lease in self._unnamed if not (lease.finished or lease.dropped)]
+        held = list(filter(_awaits_confirmation, self._unnamed))
         self._unnamed.clear()
         if now >= self._heartbeat_sent + self._heartbeat_every:
             self._heartbeat_sent = now
@@ -719,14 +715,15 @@ class Session:
     def _reports_due(self) -> float:
         """A lone report leaves at once, and what follows gathers for a moment.
 
-        It gathers for longer while a frame is unanswered, so that a busy node has fewer to take in;
-        and while many are, since a node that is behind would stop reading, and heartbeats would
-        wait behind reports.
+        It gathers for longer while the node or this worker is behind, so that there are fewer
+        frames. With many unanswered it stops, because heartbeats would queue behind reports.
         """
         if not self._unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return float("inf")
         if len(self._unsent) >= self._batch_max:
             return float("-inf")
+        if self._worker.pace.is_limiting and self.count_unbegun():
+            return self._unsent_since + REPORT_BUSY
         return self._reports_sent + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
 
     # Checkpoints
@@ -780,14 +777,17 @@ class Session:
         nameable = HELD_MAX - taken - len(self._unacknowledged)
         # A leader that is behind with reports would have to hear of each in heartbeats as well.
         tellable = REPORTS_WAITING_MAX - len(self._unsent)
-        room = self._identity.slots - taken if self._worker.sharing is None else self.share.credit
-        free = max(0, min(room, nameable, tellable))
-        self._look_what_began()
-        unbegun = len(self._unbegun) + len(self._waiting) + len(self._unconfirmed)
-        return self._pace.free(free, unbegun), self._assign_seq
+        if self._worker.sharing is not None:
+            return max(0, min(self.share.credit, nameable, tellable)), self._assign_seq
+        free = max(0, min(self._identity.slots - taken, nameable, tellable))
+        unbegun = self.count_unbegun() + len(self._waiting) + len(self._unconfirmed)
+        return self._worker.pace.free(free, unbegun), self._assign_seq
 
-    def _look_what_began(self) -> None:
-        """In order of their assignment; one that is slow to begin stands for those behind it."""
+    def count_unbegun(self) -> int:
+        """Counts the started attempts from the first whose handler has not been called yet.
+
+        The pace learns how long the ones before it have waited.
+        """
         unbegun = self._unbegun
         waits: list[float] = []
         while unbegun:
@@ -799,7 +799,8 @@ class Session:
                 break
             unbegun.popleft()
         if waits:
-            self._pace.begun(waits, self._clock())
+            self._worker.pace.begun(waits, self._clock())
+        return len(unbegun)
 
     # Attempts
 
@@ -994,8 +995,14 @@ class Session:
             timer.cancel()
 
 
+def _awaits_confirmation(lease: Lease) -> bool:
+    return not (lease.confirmed or lease.finished or lease.dropped)
+
+
 def _is_to_be_named(lease: Lease, now: float) -> bool:
-    return not lease.finished or now - lease.received >= lease.duration * ENDED_NAMED_AFTER
+    """A new lease whose handler has ended or not begun is left out: most end before long."""
+    is_idle = lease.finished or (lease.confirmed and lease.begun is None)
+    return not is_idle or now - lease.received >= lease.duration * IDLE_NAMED_AFTER
 
 
 def _key(lease: worker_pb2.Lease) -> Key:

@@ -19,6 +19,7 @@ from tocsin.errors import ApiError, LeaseLost
 from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._connection import HOME, TICK
+from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._session import GOODBYE_WITHIN, Attempt, Ended, Identity, Session
@@ -36,6 +37,7 @@ class ShardSessions:
 
     Attributes:
         sharing: None until the cluster is known to have shards.
+        pace: shared, because the runs of all shards wait for the same handlers.
     """
 
     def __init__(
@@ -48,6 +50,7 @@ class ShardSessions:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.sharing: Sharing | None = None
+        self.pace = Pace(identity.slots)
         self._new_pool = new_pool
         self._pool = pool = new_pool()
         self.home = Session(self, HOME, pool, identity, start, clock=clock, lifetime=lifetime)
@@ -175,7 +178,9 @@ class ShardSessions:
         now, sessions = self._clock(), self._sessions.values()
         before = [session.share.credit for session in sessions]
         taken = sum(session.taken_slots(now) for session in sessions)
-        self.sharing.balance(self._identity.slots - taken, now)
+        unbegun = taken - self.running_count() + sum(each.count_unbegun() for each in sessions)
+        free = self.pace.free(self._identity.slots - taken, unbegun)
+        self.sharing.balance(free, now, self.pace.portion())
         for session, credit in zip(sessions, before, strict=True):
             if session.share.credit != credit:
                 session.credit_changed()
@@ -224,7 +229,8 @@ class ShardSessions:
                 if not session.running_count:
                     del self._sessions[shard]
             elif shard not in self._active and not task.cancelling():
-                log.info("shard %d was removed; closing its session", shard)
+                if shard in self._removed:  # otherwise home may be about to list it
+                    log.info("shard %d was removed; closing its session", shard)
                 task.cancel()
         for shard in sorted(self._active - self._sessions.keys()):
             if self._drain_reason is None and len(self._sessions) < SESSIONS_MAX:

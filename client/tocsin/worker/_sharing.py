@@ -90,8 +90,12 @@ class Sharing:
         share.credit, share.turn = 0, next(self._turns)
         share.late = share.silent = True
 
-    def balance(self, free: int, now: float) -> None:
-        """Moves credit. Afterwards its sum is at most `free`."""
+    def balance(self, free: int, now: float, portion: int = 1) -> None:
+        """Moves credit. Afterwards its sum is at most `free`.
+
+        Args:
+            portion: while any shard has a backlog, spare credit is held until there is this much.
+        """
         self.next_time = math.inf
         busy: list[Share] = []
         idle: list[Share] = []
@@ -117,7 +121,7 @@ class Sharing:
                 spare += taken
         if busy:
             self._uneven_since = None
-            self._take_turns(busy, spare, now)
+            self._take_turns(busy, spare if spare >= portion else 0, now)
         elif idle:
             self._spread(idle, max(0, free), spare, now)
 
