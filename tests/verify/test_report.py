@@ -17,7 +17,8 @@ from tocsin_node.verify import picture, report, runner
 from tocsin_node.verify.checker import RULES, Broken, Verdict, judge
 from tocsin_node.verify.drill import Held, Led
 from tocsin_node.verify.figures import Figures, figures, gaps_by_fault
-from tocsin_node.verify.history import History
+from tocsin_node.verify.history import Answer, Fault, History, Operation
+from tocsin_node.verify.load import PULSE
 from tocsin_node.verify.scenarios import SCENARIOS
 
 
@@ -161,3 +162,13 @@ def test_minutes_end_at_once_if_nothing_can_be_held(monkeypatch: pytest.MonkeyPa
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
     monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})
     assert runner.main(runner.Options(1, ["brief"], minutes=60)) == 1
+
+
+def test_a_gap_that_the_next_fault_causes_is_not_put_down_to_the_one_before() -> None:
+    faults = [Fault("move", "red", 1000, 1500), Fault("frozen", "shard 1", 2100, 62_100)]
+    pulses = [
+        Operation("client", "trigger", f"red/{PULSE}", str(ms), ms - 1, ms, Answer.OK)
+        for ms in (900, 1400, 2000, 62_300)
+    ]
+    history = replace(_played(1)[0], faults=faults, operations=pulses)
+    assert figures(history).write_gap_ms == {"move": [600], "frozen": [60_300]}

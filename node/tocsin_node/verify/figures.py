@@ -129,7 +129,12 @@ def _pulse_gap(acknowledged: Sequence[int], fault: Fault, until_ms: int) -> int 
     first = max(bisect_left(acknowledged, fault.start_ms) - 1, 0)
     last = bisect_left(acknowledged, min(until_ms, fault.end_ms + AFTERWARDS_MS))
     near = acknowledged[first : last + 1]
-    gaps = [later - earlier for earlier, later in pairwise(near)]
+    is_followed = until_ms < fault.end_ms + AFTERWARDS_MS
+    gaps = [
+        later - earlier
+        for earlier, later in pairwise(near)
+        if not (is_followed and earlier >= fault.end_ms and later > until_ms)  # the next fault's
+    ]
     return max(gaps, default=None)
 
 
