@@ -67,6 +67,11 @@ async def test_partial_results_are_marked_and_never_pruned_from(site):
     assert [job["name"] for job in json.loads(response.content)["jobs"]] == ["kept/j0"]
     assert dict(response.headers)[b"tocsin-missing-shards"] == b"1"
 
+    code, out, err = await web.shell("tocsin job list --timeout 4s")
+    assert (code, out) == (5, b"")
+    assert b"--allow-partial" in err
+    _, out, _ = await web.shell("tocsin cluster status")
+    assert b"the totals may leave out the jobs and runs of shard 1" in out
     code, out, err = await web.shell("tocsin job list --allow-partial -o name")
     assert (code, out, err) == (0, b"kept/j0\n", b"partial result: shard 1 did not answer\n")
     code, out, err = await web.shell("tocsin namespace usage --allow-partial -o name")

@@ -14,6 +14,7 @@ import click
 from tocsin import shards
 from tocsin._specs.times import show_local
 from tocsin.cli._values import BOUND, DURATION, END_OF_DAY
+from tocsin.errors import Unavailable
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -172,7 +173,12 @@ def partial_option(function: Function) -> Function:
     @functools.wraps(function)
     def command(*args: Any, allow_partial: bool, **kwargs: Any) -> None:
         with shards.allow_partial() if allow_partial else nullcontext(set[int]()) as missing:
-            function(*args, **kwargs)
+            try:
+                function(*args, **kwargs)
+            except Unavailable as error:
+                if error.reason == "SHARD_UNAVAILABLE" and not allow_partial:
+                    error.hint = f"{error.hint}; --allow-partial lists what the other shards have"
+                raise
         for shard in sorted(missing):
             click.echo(f"partial result: shard {shard} did not answer", err=True)
 

@@ -391,8 +391,11 @@ def _clock_words(status: ClusterStatus) -> str:
 
 def _print_shards(settings: Settings) -> None:
     with contextlib.suppress(ApiError), settings.client() as client:
-        leaders = (f"{each.id} {each.leader_id or 'NONE'}" for each in client.list_shards())
+        shards = client.list_shards()
+        leaders = (f"{each.id} {each.leader_id or 'NONE'}" for each in shards)
         click.echo(f"leaders by shard: {_output.safe(', '.join(leaders))} (tocsin shard list)")
+        if silent := ", ".join(str(each.id) for each in shards if each.error):
+            click.echo(f"the totals may leave out the jobs and runs of shard {silent}")
 
 
 def _note_restore_pause(settings: Settings) -> None:
