@@ -52,6 +52,8 @@ class Credentials:
         web: URLs of the web endpoints.
         server_name: the TLS name to send to the API and to verify, if not SERVER_NAME.
         issuers: the OpenID Connect providers, each with the fields of `oidc.App`.
+        shards: API addresses of a few shards, by shard and then by node id, so that a client can
+            start while home is down.
     """
 
     cluster_id: str
@@ -61,6 +63,7 @@ class Credentials:
     web: tuple[str, ...] = ()
     server_name: str = ""
     issuers: tuple[Mapping[str, Any], ...] = ()
+    shards: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
 
 class CredentialFile:
@@ -172,6 +175,8 @@ def dumps(credentials: Credentials) -> str:
     }
     if credentials.server_name:
         document["server_name"] = credentials.server_name
+    if credentials.shards:
+        document["shards"] = {str(shard): dict(each) for shard, each in credentials.shards.items()}
     if credentials.issuers:
         document["issuers"] = list(credentials.issuers)
     if not credentials.token and credentials.issuers:
@@ -213,6 +218,9 @@ def _parse(content: bytes, path: Path) -> Credentials:
         endpoints = {str(address): address for address in endpoints}
     if not (endpoints and isinstance(endpoints, dict) and all(map(is_address, endpoints.values()))):
         raise _invalid(path, "endpoints: expected host:port addresses, by node id or as a list")
+    shards = document.get("shards", {})
+    if not isinstance(shards, dict) or not all(map(_is_shard, shards, shards.values())):
+        raise _invalid(path, "shards: expected host:port addresses, by shard id and by node id")
     web = document.get("web", [])
     if not isinstance(web, list) or not all(isinstance(url, str) for url in web):
         raise _invalid(path, "web: expected a list of URLs")
@@ -221,10 +229,21 @@ def _parse(content: bytes, path: Path) -> Credentials:
     name = document.get("server_name", "")
     if name != "" and not is_server_name(name):
         raise _invalid(path, "server_name: expected a host name of at most 253 characters")
-    token = document.get("token", "")
     return Credentials(
-        document["cluster_id"], endpoints, document["ca"], token, tuple(web), name, tuple(issuers)
+        cluster_id=document["cluster_id"],
+        endpoints=endpoints,
+        ca=document["ca"],
+        token=document.get("token", ""),
+        web=tuple(web),
+        server_name=name,
+        issuers=tuple(issuers),
+        shards={int(shard): addresses for shard, addresses in shards.items()},
     )
+
+
+def _is_shard(shard: str, addresses: Any) -> bool:
+    is_id = re.fullmatch("[0-9]{1,6}", shard) is not None
+    return is_id and isinstance(addresses, dict) and all(map(is_address, addresses.values()))
 
 
 def _is_bundle(pem: Any) -> bool:

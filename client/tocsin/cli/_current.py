@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import Nodes, Pool, quiet_poller
 from tocsin._transport.credentials import Credentials
 from tocsin.v1 import cluster_pb2
+
+SHARDS_KEPT = 3  # home and two more; any of them tells a client of the rest
 
 
 @dataclass(frozen=True)
@@ -23,12 +25,14 @@ class Current:
         removed: the ids of former members.
         web: the members' web URLs; also empty if the node is too old to send them.
         ca: the trusted CAs in PEM; empty from such a node.
+        shards: API addresses by shard and member; empty for a cluster without shards.
     """
 
     endpoints: Mapping[str, str]
     removed: frozenset[str]
     web: tuple[str, ...]
     ca: str
+    shards: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
     def lists_nodes(self, old: Credentials) -> bool:
         """Whether the endpoints are nodes, rather than load balancers or forwarded ports."""
@@ -50,7 +54,13 @@ class Current:
             split_address(each)[0] for each in {*old.endpoints.values()} - {*endpoints.values()}
         }
         web = [url for url in old.web if url in self.web or _host(url) not in gone]
-        return replace(old, endpoints=endpoints, web=tuple(dict.fromkeys([*web, *self.web])))
+        is_direct = endpoints == self.endpoints  # otherwise the shards' ports may be out of reach
+        return replace(
+            old,
+            endpoints=endpoints,
+            web=tuple(dict.fromkeys([*web, *self.web])),
+            shards=self.shards if is_direct else {},
+        )
 
     def with_ca(self, old: Credentials) -> Credentials:
         """Takes the node's CAs, and keeps newer ones: the node may be a step behind a rotation."""
@@ -73,10 +83,18 @@ async def _ask(nodes: Nodes, timeout_s: float) -> Current:
     try:
         request = cluster_pb2.ListEndpointsRequest(full=True)
         found = await pool.call(lambda s: s.cluster.ListEndpoints, request, within=timeout_s)
+        shards = (await pool.directory()).shards[:SHARDS_KEPT] if pool.is_sharded else []
     finally:
         await pool.close()
     endpoints, web = dict(sorted(found.api_addresses.items())), sorted(found.web_urls.values())
-    return Current(endpoints, frozenset(found.removed_ids), tuple(web), found.ca_bundle)
+    addresses = {each.id: dict(sorted(each.api_addresses.items())) for each in shards}
+    return Current(
+        addresses.get(0, endpoints),  # another shard's process has named its own ports
+        frozenset(found.removed_ids),
+        tuple(web),
+        found.ca_bundle,
+        addresses if len(addresses) > 1 else {},
+    )
 
 
 def _host(url: str) -> str | None:

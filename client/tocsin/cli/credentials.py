@@ -42,7 +42,7 @@ def credentials() -> None:
 def refresh(
     settings: Settings, /, *, paths: tuple[Path, ...], server_name: str | None, dry_run: bool
 ) -> None:
-    """Write the cluster's current members, web addresses and CAs into each FILE.
+    """Write the cluster's current members, shards, web addresses and CAs into each FILE.
 
     Each FILE connects with its own token, which needs no role and stays the same. If none of its
     endpoints exists any more, pass a current one with -e. No file is changed unless all of them
@@ -135,6 +135,8 @@ def _differences(old: Credentials, new: Credentials) -> list[str]:
     ):
         found += [f"removed {label} {each}" for each in before if each not in after]
         found += [f"added {label} {each}" for each in after if each not in before]
+    if new.shards != old.shards:
+        found.append("updated the shards' addresses")
     if new.ca != old.ca:
         found.append("updated the CAs")
     if new.server_name != old.server_name:

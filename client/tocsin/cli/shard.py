@@ -135,7 +135,8 @@ def add(settings: Settings, /, *, count: int, port_offset: int | None) -> None:
                 )
             _output.note(f"added shard {added.id} on {_ports(added)}")
         _output.note(
-            "add the api ports to firewalls and load balancers, and the http ports to Prometheus"
+            "add the api ports to firewalls and load balancers, and the http ports to Prometheus; "
+            "tocsin credentials refresh adds them to credential files"
         )
         _show_shards(settings, client.list_shards())
 

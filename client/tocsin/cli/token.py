@@ -370,7 +370,7 @@ def shareable(settings: Settings) -> credentials.Credentials:
     assert nodes.credentials is not None, "only a secured cluster accepts tokens"
     current, own = _current.ask(nodes, settings.timeout_s), nodes.credentials.current()
     web = current.with_members(own, keep_addresses=True).web
-    used = replace(own, endpoints=dict(nodes))
+    used = replace(own, endpoints=dict(nodes), shards={})
     return replace(current.with_members(used, keep_addresses=True), web=web)
 
 

@@ -141,10 +141,13 @@ class Pool:
         self._shard: int | None = None
         self._pins = False
         self._members: Mapping[str, str] | None = None  # as last taken from the directory
+        if self._in_use is not None and self._in_use.shards and self._uses_file_endpoints:
+            self._port_shard = 0
+            self._directory.addresses = {n: dict(each) for n, each in self._in_use.shards.items()}
 
     @property
     def is_sharded(self) -> bool:
-        """Whether a response has shown that the cluster has shards."""
+        """Whether a response or the credential file has shown that the cluster has shards."""
         return (self._root or self)._port_shard is not None
 
     def for_shard(self, shard: int) -> Pool:

@@ -1,0 +1,46 @@
+"""Credential files name other shards, so that a program can start while home is down."""
+
+import asyncio
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.cluster import PATIENCE_S
+from tests.support.shards import sharded
+from tocsin import AsyncClient, ConfigError, Job
+from tocsin._transport import credentials
+
+
+async def tocsin(*arguments):
+    command = [sys.executable, "-m", "tocsin", *map(str, arguments)]
+    done = await asyncio.to_thread(
+        subprocess.run, command, capture_output=True, text=True, timeout=PATIENCE_S
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout + done.stderr
+
+
+async def test_a_client_starts_without_home_from_a_new_or_refreshed_file(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await cluster.place("billing", 1)
+        old, new = cluster.shards[0].admin_file, tmp_path / "new.cred"
+        await tocsin("--credentials", old, "access", "grant", "billing", "--queue", "default")
+        await admin.create_job(Job(name="billing/report", handler="nobody"))
+        role = "--role", "viewer:billing"
+        await tocsin("--credentials", old, "token", "create", "ann", *role, "--file", new)
+        assert "updated the shards' addresses" in await tocsin("credentials", "refresh", old)
+        await cluster.stop_shard(0)
+        for path in old, new:
+            async with AsyncClient(credentials=path, timeout=PATIENCE_S) as client:
+                assert (await client.get_job("billing/report")).handler == "nobody"
+
+
+@pytest.mark.parametrize("shards", [[], {"x": {}}, {"1": ["a:1"]}, {"1": {"n1": "no port"}}])
+def test_invalid_shard_addresses_are_refused(tmp_path, shards):
+    document = {"version": 1, "cluster_id": "c", "token": "t", "endpoints": ["a:1"]}
+    path = tmp_path / "bad.cred"
+    path.write_text(json.dumps(document | {"shards": shards}))
+    with pytest.raises(ConfigError, match="shards: expected host:port"):
+        credentials.CredentialFile(path)
