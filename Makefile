@@ -44,7 +44,7 @@ test-openapi: .venv/.installed .tools/schemathesis/.installed ## fuzz the HTTP A
 test-browser: .tools/browser/.installed ## test the dashboard in a browser; needs chromium and npm
 	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m pytest tests/browser $(ARGS)
 
-test-system: .venv/.installed ## run the tests that need root or the packages in .ci/run
+test-system: .venv/.installed ## run the tests that need root, the packages in .ci/run or the whole machine
 	$(BIN)/python -m pytest tests/system $(ARGS)
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba

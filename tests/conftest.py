@@ -16,7 +16,6 @@ LONG_FIRST = (
     "properties/test_histories",
     "cluster/test_demo",
     "docs/",
-    "verify/test_shard_scenarios",
     "verify/test_drill",
     "verify/test_live",
     "promises/",
