@@ -231,6 +231,7 @@ class Ours(Hands):
         core = self.core(node_id)
         core._SyncObj__raftElectionDeadline = 0
         core._SyncObj__transferInProgress = True
+        core._hooks.on_progress()
         self._wait()
 
     def propose(self, node_id: str, command: bytes) -> None:

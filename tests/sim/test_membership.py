@@ -59,6 +59,7 @@ class Script:
         core = self.engine(node)._core
         core._SyncObj__raftElectionDeadline = 0
         core._SyncObj__transferInProgress = True
+        core._hooks.on_progress()
         self.wait()
 
     def call(self, node, work):
