@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from bench._workload import NOTE, fails_first
 from tocsin._transport.channel import SessionStream
 from tocsin.v1 import worker_pb2
-from tocsin.worker._session import HEARTBEAT_EVERY, NAME_AFTER
+from tocsin.worker._heartbeats import HEARTBEAT_EVERY, NAME_AFTER
 
 Frame = worker_pb2.SessionRequest
 Note = Callable[[str, int, float], None]

@@ -1035,7 +1035,7 @@ async def test_little_room_is_told_later_than_much(
 async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wait(
     bound: str, value: float, kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(f"tocsin.worker._session.{bound}", value)
+    monkeypatch.setattr(f"tocsin.worker._reports.{bound}", value)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 
@@ -1065,7 +1065,7 @@ async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wai
 async def test_a_worker_whose_reports_wait_for_the_leader_takes_no_more_runs(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._session.REPORTS_IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr("tocsin.worker._reports.REPORTS_IN_FLIGHT_MAX", 1)
     monkeypatch.setattr("tocsin.worker._session.REPORTS_WAITING_MAX", 2)
     node = await kit.node()
     worker = Worker([node.address], slots=2)

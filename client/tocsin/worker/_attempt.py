@@ -34,8 +34,8 @@ from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt
 from tocsin.worker._lease import START_WITHIN, Lease
 from tocsin.worker._logs import Uploader
+from tocsin.worker._reports import Ended, Item, Report, wire_lease
 from tocsin.worker._secrets import Secrets, revealed
-from tocsin.worker._session import Ended, Item, Report, wire_lease
 from tocsin.worker._text import loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")

@@ -29,8 +29,10 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Terms
 from tocsin.worker._checkpoints import Checkpoints
 from tocsin.worker._connection import HOME, TICK, Connection
+from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._recycling import Lifetime
+from tocsin.worker._reports import REPORT_BYTES_MAX, Ended, Item, Report, Reports, wire_lease
 from tocsin.worker._sharing import Share
 
 if TYPE_CHECKING:
@@ -38,29 +40,16 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("tocsin.worker")
 
-HEARTBEAT_EVERY = 0.8  # seconds at the latest; each side sends something at least every second
-REPORTS_IN_FLIGHT_MAX = 8  # frames of reports that are not answered yet
 REPORTS_WAITING_MAX = 1_000  # reports that have not left; with more to tell, it takes no more runs
-REPORT_EVERY = 0.01  # seconds between two frames of reports, unless they fill one
-REPORT_BEHIND = 0.1  # the same while one before is not answered: each costs the node its share
-REPORT_BUSY = 0.25  # seconds that reports gather while more runs wait for their handlers
 COALESCE = 0.02  # seconds between two credit frames
 COALESCE_LITTLE = 0.1  # the same while the leader knows of most of the room here
-NAME_AFTER = 0.25  # seconds until a heartbeat names a new lease, in case no Confirmed frame comes
-IDLE_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it is not running
 STALL = 1.0  # seconds in which nothing here ran, after which leases are renewed at once
 ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
-REPORT_BYTES_MAX = 1024 * 1024  # of one Completions frame, far below the message limit
 HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
-BATCH_DEFAULT = 256  # items in one Completions frame, if the leader names no limit
 GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
 CROSSED_WITHIN = 0.25  # seconds that a run waits for a slot that has gone to another shard
 FEATURES = ("params", "fan-out")  # the optional parts of an assignment that it acts on
-
-Item = worker_pb2.Completions.Item
-Report = Item | bytes  # bytes: the result of an attempt that succeeded
-Ended = tuple[Lease, Report]
 
 
 class Attempt(Protocol):
@@ -125,8 +114,6 @@ class Session:
         self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
         self._unbegun: deque[Lease] = deque()  # running, as far as is known here
         self._unacknowledged: dict[Key, Ended] = {}
-        # Those of them not yet sent on this stream, and some that nobody waits for any more.
-        self._unsent: deque[Ended] = deque()
         self._checkpoints = Checkpoints()
         self._lost: set[Key] = set()  # running, but over: the leader said so
         self._forgotten_token = 0  # the highest of any started attempt that was ever lost
@@ -200,8 +187,7 @@ class Session:
     def ended(self, ends: Sequence[Ended]) -> None:
         """Attempts are over, their slots are free, and this is what to tell the leader of them."""
         running, unacknowledged = self._running, self._unacknowledged
-        if not self._unsent:
-            self._unsent_since = self._clock()
+        reported: list[Ended] = []
         is_usual = not (self._checkpoints.pending or self._void or self._lost)
         for end in ends:
             lease = end[0]
@@ -211,7 +197,8 @@ class Session:
             running.pop(key, None)
             if is_usual or self._is_reported(key, end[1]):
                 unacknowledged[key] = end
-                self._unsent.append(end)
+                reported.append(end)
+        self._reports.add(reported, self._clock())
         if self._lifetime is not None:
             self._recycle(self._lifetime.ended())
         self._start_waiting()
@@ -343,22 +330,12 @@ class Session:
     def _begin_stream(self) -> None:
         """Forgets what belonged to the stream before: numbers, and what was sent on it."""
         self.table.new_stream()
-        self._unsent = deque(self._unacknowledged.values())
         self._checkpoints.new_stream()
-        self._unnamed = deque(self.table.held())  # by any heartbeat of this stream
-        self._heartbeat_every = HEARTBEAT_EVERY
-        self._heartbeat_seq = 0
-        self._heartbeat_sent = float("-inf")  # one that names everything
-        self._heartbeat_extra = float("-inf")  # any
-        self._report_seq = 0
-        self._reports_sent = self._unsent_since = float("-inf")
-        self._unanswered: dict[int, list[Ended]] = {}  # frames of reports, by number
-        self._groups = False  # whether the leader reads what reports have in common
-        self._batch_max = BATCH_DEFAULT
+        self._heartbeats = Heartbeats(self.table)
+        self._reports = Reports(self._unacknowledged)
         self._assign_seq = 0
         self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
         self._credit_sent = float("-inf")
-        self._name_after = 0.0  # a leader that sends no Confirmed frames needs a heartbeat at once
         self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
         self._drain_sent = False
         self._has_backlog = False
@@ -401,11 +378,8 @@ class Session:
         self, hello: worker_pb2.Hello, welcome: worker_pb2.Welcome, hello_sent: float
     ) -> None:
         self.welcomes += 1
-        interval = _convert.seconds(welcome.heartbeat_interval)
-        self._heartbeat_every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
-        self._batch_max = welcome.max_batch or BATCH_DEFAULT
-        self._groups = welcome.reads_groups
-        self._name_after = NAME_AFTER if welcome.sends_confirmations else 0.0
+        self._heartbeats.welcomed(welcome)
+        self._reports.welcomed(welcome)
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
             self._start_anew()
@@ -432,7 +406,7 @@ class Session:
         )
         self.table.drop(*self._unacknowledged)
         self._unacknowledged.clear()
-        self._unsent.clear()
+        self._reports.unsent.clear()
         self.table.drop(*(lease.key for lease, *_ in (*self._unconfirmed, *self._waiting)))
         self._unconfirmed.clear()
         self._waiting.clear()
@@ -528,7 +502,7 @@ class Session:
         for lease, index in zip(leases, indexes.values(), strict=True):
             lease.timeout = timeouts[index]
             self._unconfirmed.append((lease, terms, payloads[index], index))
-        self._unnamed.extend(leases)
+        self._heartbeats.assigned(leases)
 
     def _take_heartbeat_ack(self, ack: worker_pb2.HeartbeatAck) -> None:
         self.table.acknowledged(ack.seq)
@@ -557,7 +531,7 @@ class Session:
         return False
 
     def _take_completion_acks(self, frame: worker_pb2.CompletionAcks) -> None:
-        sent = self._unanswered.pop(frame.seq, ())
+        sent = self._reports.answered(frame.seq)
         for item in frame.items:
             key = _key(item.lease)
             self.table.drop(key)
@@ -622,109 +596,28 @@ class Session:
             if self._drain_time is not None:
                 drain.deadline.FromMilliseconds(max(0, int((self._drain_time - now) * 1_000)))
             return worker_pb2.SessionRequest(drain=drain)
-        if now >= self._heartbeat_due() and (heartbeat := self._heartbeat(now)) is not None:
-            return worker_pb2.SessionRequest(heartbeat=heartbeat)
-        if now >= self._reports_due() and (reports := self._completions()) is not None:
-            self._reports_sent = now
-            if self._groups and self._credit != self._current_credit():
+        if now >= self._heartbeats.due():
+            heartbeat = self._heartbeats.next_frame(self._running, now)
+            if heartbeat is not None:
+                return worker_pb2.SessionRequest(heartbeat=heartbeat)
+        if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
+            if self._reports.uses_groups and self._credit != self._current_credit():
                 # A frame more costs both sides what several runs do.
                 reports.credit.CopyFrom(self._new_credit(now))
             return worker_pb2.SessionRequest(completions=reports)
         if self._checkpoints.pending and self._checkpoints.has_unsent():
-            checkpoints = self._checkpoints.next_frame(self._batch_max, REPORT_BYTES_MAX)
+            checkpoints = self._checkpoints.next_frame(self._reports.batch_max, REPORT_BYTES_MAX)
             return worker_pb2.SessionRequest(checkpoints=checkpoints)
         if now >= self._credit_due():
             return worker_pb2.SessionRequest(credit=self._new_credit(now))
         return None
 
     def _next_due(self) -> float:
-        return min(self._heartbeat_due(), self._credit_due(), self._reports_due())
-
-    def _heartbeat_due(self) -> float:
-        """Soon while a new lease is unconfirmed, and otherwise at the interval."""
-        due = self._heartbeat_sent + self._heartbeat_every
-        unnamed = self._unnamed
-        while unnamed:
-            first = unnamed[0]
-            if _awaits_confirmation(first):
-                since = max(self._heartbeat_extra, first.received)
-                return min(due, since + self._name_after)
-            unnamed.popleft()
-        return due
-
-    def _heartbeat(self, now: float) -> worker_pb2.Heartbeat | None:
-        """Names the held leases at the interval, and in between only unconfirmed ones, if any."""
-        self._heartbeat_extra = now
-        held = list(filter(_awaits_confirmation, self._unnamed))
-        self._unnamed.clear()
-        if now >= self._heartbeat_sent + self._heartbeat_every:
-            self._heartbeat_sent = now
-            held = [lease for lease in self.table.held() if _is_to_be_named(lease, now)]
-        elif not held:
-            return None
-        self._heartbeat_seq += 1
-        self.table.sent(self._heartbeat_seq, [lease.key for lease in held], now)
-        frame = worker_pb2.Heartbeat(seq=self._heartbeat_seq)
-        for lease in held:
-            item = frame.items.add()
-            _put_lease(item.lease, lease)
-            attempt = self._running.get(lease.key)
-            if attempt is not None:
-                item.progress = attempt.progress
-        return frame
-
-    def _completions(self) -> worker_pb2.Completions | None:
-        """The next reports to send; None: nobody waits for those that were left."""
-        frame = worker_pb2.Completions(seq=self._report_seq + 1)
-        unsent, unacknowledged = self._unsent, self._unacknowledged
-        sent: list[Ended] = []
-        runs: list[str] = []  # of successes, with their tokens and results
-        tokens: list[int] = []
-        results: list[bytes] = []
-        size = 0
-        while unsent and len(sent) < self._batch_max and size < REPORT_BYTES_MAX:
-            end = unsent.popleft()
-            lease, report = end
-            key = lease.key
-            if unacknowledged.get(key) is not end:
-                continue  # it was acknowledged, or came to nothing, since
-            sent.append(end)
-            if not isinstance(report, bytes):
-                frame.items.append(report)
-                size += report.ByteSize()
-                continue
-            size += len(report)
-            if self._groups:
-                run, token = key
-                runs.append(run)
-                tokens.append(token)
-                results.append(report)
-            else:
-                _put_lease(frame.items.add(result=report).lease, lease)
-        if not sent:
-            return None
-        if runs:
-            successes = frame.successes
-            successes.runs.extend(runs)
-            successes.fencing_tokens.extend(tokens)
-            successes.results.extend(results if any(results) else ())
-        self._report_seq += 1
-        self._unanswered[self._report_seq] = sent
-        return frame
+        return min(self._heartbeats.due(), self._credit_due(), self._reports_due())
 
     def _reports_due(self) -> float:
-        """A lone report leaves at once, and what follows gathers for a moment.
-
-        It gathers for longer while the node or this worker is behind, so that there are fewer
-        frames. With many unanswered it stops, because heartbeats would queue behind reports.
-        """
-        if not self._unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
-            return float("inf")
-        if len(self._unsent) >= self._batch_max:
-            return float("-inf")
-        if self._worker.pace.is_limiting and self.count_unbegun():
-            return self._unsent_since + REPORT_BUSY
-        return self._reports_sent + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
+        is_busy = self._worker.pace.is_limiting and self.count_unbegun() > 0
+        return self._reports.due(is_busy=is_busy)
 
     # Checkpoints
 
@@ -776,7 +669,7 @@ class Session:
         # What ended but is not acknowledged yet takes no slot, and still has to be named.
         nameable = HELD_MAX - taken - len(self._unacknowledged)
         # A leader that is behind with reports would have to hear of each in heartbeats as well.
-        tellable = REPORTS_WAITING_MAX - len(self._unsent)
+        tellable = REPORTS_WAITING_MAX - len(self._reports.unsent)
         if self._worker.sharing is not None:
             return max(0, min(self.share.credit, nameable, tellable)), self._assign_seq
         free = max(0, min(self._identity.slots - taken, nameable, tellable))
@@ -813,7 +706,7 @@ class Session:
         self._awake, self._awake_monotonic = now, time.monotonic()
 
     def _heartbeat_at_once(self) -> None:
-        self._heartbeat_sent = float("-inf")
+        self._heartbeats.hurry()
         self.wake_up()
 
     def _tell_of_stall(self, now: float) -> None:
@@ -905,7 +798,7 @@ class Session:
 
     def _report(self, lease: Lease, report: Item) -> None:
         end = self._unacknowledged[lease.key] = lease, report
-        self._unsent.append(end)
+        self._reports.add([end], self._clock())
 
     def _lose(self, key: Key) -> None:
         """The leader says that this lease is over."""
@@ -995,26 +888,5 @@ class Session:
             timer.cancel()
 
 
-def _awaits_confirmation(lease: Lease) -> bool:
-    return not (lease.confirmed or lease.finished or lease.dropped)
-
-
-def _is_to_be_named(lease: Lease, now: float) -> bool:
-    """A new lease whose handler has ended or not begun is left out: most end before long."""
-    is_idle = lease.finished or (lease.confirmed and lease.begun is None)
-    return not is_idle or now - lease.received >= lease.duration * IDLE_NAMED_AFTER
-
-
 def _key(lease: worker_pb2.Lease) -> Key:
     return lease.run, lease.fencing_token
-
-
-def wire_lease(lease: Lease) -> worker_pb2.Lease:
-    return worker_pb2.Lease(run=lease.run, attempt=lease.attempt, fencing_token=lease.token)
-
-
-def _put_lease(wire: worker_pb2.Lease, lease: Lease) -> None:
-    """As `wire_lease`, into a message that is there: faster than one that is copied."""
-    wire.run = lease.run
-    wire.attempt = lease.attempt
-    wire.fencing_token = lease.token

@@ -22,7 +22,8 @@ from tocsin.worker._connection import HOME, TICK
 from tocsin.worker._flow_control import Pace
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._recycling import Lifetime
-from tocsin.worker._session import GOODBYE_WITHIN, Attempt, Ended, Identity, Session
+from tocsin.worker._reports import Ended
+from tocsin.worker._session import GOODBYE_WITHIN, Attempt, Identity, Session
 from tocsin.worker._sharing import Sharing
 
 log = logging.getLogger("tocsin.worker")

@@ -49,8 +49,9 @@ from tocsin.worker._executor import Handover, Runner
 from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._logs import FLUSH_S, Uploader
 from tocsin.worker._recycling import Lifetime
+from tocsin.worker._reports import Ended
 from tocsin.worker._secrets import Secrets
-from tocsin.worker._session import Ended, Identity
+from tocsin.worker._session import Identity
 from tocsin.worker._shards import ShardSessions
 from tocsin.worker._threads import ThreadRunner
 
