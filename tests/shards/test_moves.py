@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import logging
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from tests.support.api import until
 from tests.support.shards import sharded
-from tocsin import Job, RunState, Worker
+from tocsin import Cron, Job, RunState, Worker
 from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.shards import MoveState
 from tocsin_node.core.command import RecordOldWorkers
@@ -138,3 +139,19 @@ async def test_bad_requests_older_workers_and_plans(tmp_path):
         await cluster.add_shard()
         with pytest.raises(FailedPrecondition, match="new is in shard 0, old is in shard 1"):
             await client.move_namespaces(["old", "new"], to=2)
+
+
+async def test_a_forced_move_names_a_backfill_and_halts_nothing_for_it(tmp_path):
+    async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
+        await cluster.place("a", 1)
+        await client.create_job(Job(name="a/job", handler="nobody", schedules=[Cron("0 * * * *")]))
+        since = datetime.now(UTC) - timedelta(days=3)
+        await client.backfill("a/job", since, max_concurrent_runs=1, again=True)
+        state = await cluster.state(1)
+        started = await client.move_namespaces(["a"], to=0, force=True)
+        await until(lambda: state.moves.departure)
+        waiting = await client.move_namespaces(["a"], to=0, force=True)
+        assert waiting.detail.startswith("waiting for the backfill of a/job (tocsin job backfill")
+        await client.cancel_backfill("a/job")
+        assert (await client.wait_for_move(started)).state is MoveState.DONE
+        assert len((await cluster.state(0)).transfers.halts["a"]) == 1

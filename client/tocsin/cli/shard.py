@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -306,9 +307,7 @@ def _make(
             allow_older_workers=older_workers,
         )
         try:
-            ended = client.wait_for_move(
-                started, progress=lambda now: _output.note(f"move {now.id}: {now.detail}")
-            )
+            ended = client.wait_for_move(started, progress=_progress_printer())
         except KeyboardInterrupt:
             _output.note(f"move {started.id} continues; tocsin shard abort gives it up")
             raise
@@ -319,6 +318,20 @@ def _make(
             )
         made.append(ended)
     return made
+
+
+def _progress_printer() -> Callable[[Move], None]:
+    """Prints a line for each change, except in the number of runs."""
+    previous = ""
+
+    def show(move: Move) -> None:
+        nonlocal previous
+        step = re.sub(r"( and )?\d+ runs?", "", move.detail)
+        if step != previous:
+            previous = step
+            _output.note(f"move {move.id}: {move.detail}")
+
+    return show
 
 
 def _steps(plan: Iterable[Move]) -> Iterator[str]:

@@ -22,7 +22,7 @@ from tocsin_node.core.command import (
     StagePiece,
     VerifyArrival,
 )
-from tocsin_node.core.model import AttemptOutcome, Lease, namespace_of
+from tocsin_node.core.model import AttemptOutcome, BulkOperation, Lease, WideKind, namespace_of
 from tocsin_node.core.movement import Departure, MoveState, Step
 from tocsin_node.core.moving import departures
 from tocsin_node.core.result import Reason, Rejected, Result
@@ -47,6 +47,13 @@ log = logging.getLogger(__name__)
 
 class _Failed(Exception):
     """The move must be aborted."""
+
+
+def describe_operation(operation: BulkOperation) -> str:
+    subject = operation.subject.partition(" ")[0]
+    if operation.kind is WideKind.BACKFILL:
+        return f"the backfill of {subject} (tocsin job backfill {subject} --cancel ends it)"
+    return f"the update of {operation.kind} {subject}"
 
 
 class Driver(LeaderLoop):
@@ -121,10 +128,12 @@ class Driver(LeaderLoop):
         now_ms = self._site.now_ms()
         if departure.tries and now_ms < departure.step_time_ms + REST_MS:
             return True
-        if departure.force or now_ms >= departure.start_time_ms + PATIENCE_MS:
+        if now_ms >= departure.start_time_ms + PATIENCE_MS:
             return False
         if departures.bulk_operations(self._site.state, departure.namespaces):
-            return True
+            return True  # also with force, which cannot end them
+        if departure.force:
+            return False
         leases = await self._leases(departure)
         return any(now_ms - lease.grant_time_ms >= LEASE_AGE_MS for lease in leases.values())
 
@@ -174,7 +183,7 @@ class Driver(LeaderLoop):
 
     async def _describe_obstacles(self, departure: Departure) -> str:
         problems = [
-            f"{each.kind} operation {each.id} ({each.subject.partition(' ')[0]}) has not finished"
+            f"{describe_operation(each)} has not finished"
             for each in departures.bulk_operations(self._site.state, departure.namespaces)
         ][:NAMED_MAX]
         if runs := sorted(await self._leases(departure)):

@@ -76,10 +76,11 @@ class Survey:
         if departure.step not in (Step.WAITING, Step.QUIET):
             return _ACTIVITY.get(departure.step, "ending")
         runs = departures.lease_count(state, departure.namespaces)
-        operations = len(departures.bulk_operations(state, departure.namespaces))
-        counts = (runs, "run"), (operations, "bulk operation")
-        what = " and ".join(f"{n} {noun}{'s' * (n > 1)}" for n, noun in counts if n)
-        waiting = f"waiting for {what or f'shard {departure.target}'}"
+        operations = departures.bulk_operations(state, departure.namespaces)
+        what = list(map(driver.describe_operation, operations[: driver.NAMED_MAX]))
+        if runs:
+            what.append(f"{runs} run{'s' * (runs > 1)}")
+        waiting = f"waiting for {' and '.join(what) or f'shard {departure.target}'}"
         if departure.step is Step.WAITING:
             named = await self._long_runs(frozenset(departure.namespaces)) if runs else []
             if not named:
