@@ -11,14 +11,15 @@ from tests.support.cluster import PATIENCE_S
 from tests.support.shards import sharded
 from tocsin import AsyncClient, ConfigError, Job
 from tocsin._transport import credentials
+from tocsin.errors import NotAllowed
 
 
-async def tocsin(*arguments):
+async def tocsin(*arguments, exit_code=0):
     command = [sys.executable, "-m", "tocsin", *map(str, arguments)]
     done = await asyncio.to_thread(
         subprocess.run, command, capture_output=True, text=True, timeout=PATIENCE_S
     )
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == exit_code, done.stderr
     return done.stdout + done.stderr
 
 
@@ -35,6 +36,26 @@ async def test_a_client_starts_without_home_from_a_new_or_refreshed_file(tmp_pat
         for path in old, new:
             async with AsyncClient(credentials=path, timeout=PATIENCE_S) as client:
                 assert (await client.get_job("billing/report")).handler == "nobody"
+        listed = await tocsin("--credentials", new, "job", "list", "-o", "name", "--timeout=50s")
+        assert listed == "billing/report\n"
+        shown = await tocsin("--credentials", new, "job", "get", "billing/report", "--timeout=1h")
+        assert "nobody" in shown
+        for command in ("shard", "list"), ("cluster", "status"):
+            assert "shard 0" in await tocsin("--credentials", old, *command, exit_code=8)
+
+
+async def test_an_outage_does_not_reveal_another_teams_namespace(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster:
+        await cluster.place("search", 1)
+        admin, ann = cluster.shards[0].admin_file, tmp_path / "ann.cred"
+        role = "--role", "editor:billing"
+        await tocsin("--credentials", admin, "token", "create", "ann", *role, "--file", ann)
+        await cluster.stop_shard(1)
+        async with cluster.client(credentials=ann) as client:
+            for name in "search/job", "unknown/job":
+                for call in client.get_job, client.trigger:
+                    with pytest.raises(NotAllowed, match="needs the role"):
+                        await call(name)
 
 
 @pytest.mark.parametrize("shards", [[], {"x": {}}, {"1": ["a:1"]}, {"1": {"n1": "no port"}}])

@@ -201,6 +201,11 @@ def ask_nodes(settings: Settings) -> list[Node]:
             members = client.cluster_status().members
             return _ask_indirectly(quick, list(addresses), _ask_members(quick, members, []))
         nodes = _ask(client, addresses, by_address=False)
+        if not any(node.status or node.refusal for node in nodes) and (
+            others := client._shard_addresses()
+        ):
+            with contextlib.suppress(ApiError):  # only home may be down
+                return ask_nodes(settings.at(",".join(others)))
     answers = [node.status for node in nodes if node.status is not None]
     newest = max(answers, key=lambda answer: (answer.term, answer.membership_index), default=None)
     if newest is None or (

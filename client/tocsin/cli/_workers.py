@@ -31,7 +31,8 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
         options: that the stock worker needs for this job, with a space before them.
     """
     try:
-        workers = client.list_workers()
+        with client._optional():
+            workers = client.list_workers()
     except ApiError:
         return ""  # what was asked for is done; whether somebody takes it is worth no failure
     if any(job.handler in each.handlers and job.queue in each.queues for each in workers):

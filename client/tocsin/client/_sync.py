@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from types import GenericAlias, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args, overload
@@ -18,6 +18,8 @@ from tocsin.client._triggered import (
     TriggeredRun,
     TriggeredRuns,
 )
+
+OPTIONAL_TIMEOUT = 3.0  # seconds
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -132,6 +134,22 @@ class Client:
 
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         return self._async._pinned(shard)
+
+    @contextmanager
+    def _optional(self) -> Iterator[None]:
+        """Shortens the wait for a shard that is down, in calls that a command can do without."""
+        timeout = self._async.timeout
+        if self._async._pool.is_sharded:
+            self._async.timeout = min(timeout, OPTIONAL_TIMEOUT)
+        try:
+            yield
+        finally:
+            self._async.timeout = timeout
+
+    def _shard_addresses(self) -> list[str]:
+        """The known API addresses of the shards other than home."""
+        shards = self._async._pool.known_shards()
+        return [address for shard in shards if shard for address in shards[shard].values()]
 
     def __enter__(self) -> Self:
         return self

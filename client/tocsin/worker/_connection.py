@@ -130,8 +130,9 @@ class Connection:
             self._suspended = self._warned = True
         elif self._clock() - self._alone_since > LONELY_AFTER and not self._warned:
             self._warned = True
-            asked = ", ".join(self._pool.nodes.values())
-            what = f"no leader{self._of_shard} for {LONELY_AFTER:.0f} s"
+            asked = ", ".join(dict.fromkeys(self._pool.nodes.values()))
+            of_shard = f" of shard {self._shard}" if self._is_pinned else ""
+            what = f"no leader{of_shard} for {LONELY_AFTER:.0f} s"
             log.warning("%s among %s: %s", what, asked, failure.summary())
         again = self._retry.next(failure)
         self._retry.failures.clear()  # nobody asks for them, and this goes on for ever

@@ -91,9 +91,9 @@ class Routing:
                 return await self._call(shard, method, request, bounded)
         named = subjects.namespaces(self._replica.state, method, request)
         if len(named) == 1 or (named and method.scope is Scope.OWNER):
-            shard, response = await self._follow(named[0], method, request, bounded)
-            if subjects.may_locate(self._replica.state, context.caller, named[0]):
-                context.owner = shard
+            if not subjects.may_locate(self._replica.state, context.caller, named[0]):
+                return await self._for_outsider(named[0], method, request, bounded)
+            context.owner, response = await self._follow(named[0], method, request, bounded)
             return response
         if (handler := self.spanning.get(method.name)) is not None:
             merged: Message | bytes = await handler(method, request, context)
@@ -201,6 +201,17 @@ class Routing:
         if shard == self.shard_id:
             return await self.local.call(method, request, replace(context, shard=shard))
         return await self.peers.forward(shard, method, request, context)
+
+    async def _for_outsider(
+        self, namespace: str, method: Method, request: Message, context: CallContext
+    ) -> Message | bytes:
+        """This shard checks the roles first. An owner that is down would reveal the namespace."""
+        try:
+            return await self._call(self.shard_id, method, request, context)
+        except RequestError as error:
+            if error.reason not in errors.MISDIRECTED:
+                raise
+        return (await self._follow(namespace, method, request, context))[1]
 
     async def _place(self, wishes: list[Wish], context: CallContext) -> None:
         """Waits while a tied namespace moves, or a backup holds back placements."""

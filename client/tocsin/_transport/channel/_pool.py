@@ -134,6 +134,7 @@ class Pool:
         self._removed: set[str] = set()  # former members, which are tried last
         self._discovery: discovery.Discovery | None = None
         self._port_shard: int | None = None  # of the endpoint that answered last, if sharded
+        self._detour: int | None = None  # the shard that answered a lookup before the endpoints did
         self._directory = Directory()
         self._shard_pools: dict[tuple[int, bool], Pool] = {}  # by shard, and whether it pins
         # Set in a pool for one shard.
@@ -141,14 +142,20 @@ class Pool:
         self._shard: int | None = None
         self._pins = False
         self._members: Mapping[str, str] | None = None  # as last taken from the directory
-        if self._in_use is not None and self._in_use.shards and self._uses_file_endpoints:
+        shards = self._in_use.shards if self._in_use and self._uses_file_endpoints else {}
+        self._is_seeded = bool(shards)
+        if shards:
             self._port_shard = 0
-            self._directory.addresses = {n: dict(each) for n, each in self._in_use.shards.items()}
+            self._directory.addresses = {shard: dict(each) for shard, each in shards.items()}
 
     @property
     def is_sharded(self) -> bool:
         """Whether a response or the credential file has shown that the cluster has shards."""
         return (self._root or self)._port_shard is not None
+
+    def known_shards(self) -> Mapping[int, Mapping[str, str]]:
+        """API addresses by shard and member, from the last lookup or the credential file."""
+        return (self._root or self)._directory.addresses
 
     def for_shard(self, shard: int) -> Pool:
         """The pool whose calls and streams are pinned to a shard. It closes with this one."""
@@ -164,13 +171,16 @@ class Pool:
         if root._port_shard is None:
             return root
         shard = root._directory.owner(namespace_of(request))
+        if shard is None and root.calls_owners:
+            shard = root._detour
         return root if shard is None else root._shard_pool(shard, pins=False)
 
     async def locate(self, request: Any, within: float) -> Pool:
         """As `for_request`, after looking up a namespace that is used for the first time."""
         if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
             namespace = namespace_of(request)
-            if namespace and not self._directory.knows(namespace):
+            is_untried = self._is_seeded and not self._links  # the endpoints may all be down
+            if (namespace or is_untried) and not self._directory.knows(namespace):
                 await self._directory.learn(self.directory, namespace, min(within / 4, 1.0))
         return self.for_request(request)
 
@@ -180,10 +190,12 @@ class Pool:
         request = shard_pb2.GetDirectoryRequest(namespaces=namespaces)
         others = [shard for shard in root._directory.addresses if shard != root._port_shard]
 
-        async def ask(shard: int | None, delay: float) -> shard_pb2.GetDirectoryResponse:
+        async def ask(
+            shard: int | None, delay: float
+        ) -> tuple[int | None, shard_pb2.GetDirectoryResponse]:
             await asyncio.sleep(delay)
             pool = root if shard is None else root.for_shard(shard)
-            return await pool._call(
+            return shard, await pool._call(
                 lambda s: s.shards.GetDirectory, request, within=LOOKUP_WITHIN, lookup=True
             )
 
@@ -194,10 +206,10 @@ class Pool:
         try:
             for answer in asyncio.as_completed(tasks):
                 with contextlib.suppress(ApiError):
-                    found = await answer
+                    root._detour, found = await answer
                     break
             else:
-                found = tasks[0].result()  # raises its error
+                _, found = tasks[0].result()  # raises its error
         finally:
             for task in tasks:
                 task.cancel()

@@ -138,7 +138,8 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
 def _priority_cap(client: Client, job: Job) -> int | None:
     """The priority cap of the job's namespace, if one of the caller's roles names the namespace."""
     try:
-        caps = {each.name: each.max_priority for each in client.whoami().namespaces}
+        with client._optional():
+            caps = {each.name: each.max_priority for each in client.whoami().namespaces}
     except ApiError:  # The job is still worth showing.
         return None
     return caps.get(job.name.partition("/")[0])

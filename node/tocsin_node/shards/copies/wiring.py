@@ -50,6 +50,7 @@ class Copies:
             raise RequestError(
                 "SHARDS_BEHIND",
                 f"the change is stored, but {which} not applied it and may still allow the old "
-                "access; the home shard keeps sending it: see tocsin shard list",
+                "access; the home shard keeps sending it: check tocsin shard list, then repeat "
+                "the command to confirm",
                 detail={"shards": ",".join(map(str, missing))},
             )
