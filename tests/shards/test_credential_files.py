@@ -12,6 +12,7 @@ from tests.support.shards import sharded
 from tocsin import AsyncClient, ConfigError, Job
 from tocsin._transport import credentials
 from tocsin.errors import NotAllowed
+from tocsin.v1 import cluster_pb2, job_pb2
 
 
 async def tocsin(*arguments, exit_code=0):
@@ -65,3 +66,18 @@ def test_invalid_shard_addresses_are_refused(tmp_path, shards):
     path.write_text(json.dumps(document | {"shards": shards}))
     with pytest.raises(ConfigError, match="shards: expected host:port"):
         credentials.CredentialFile(path)
+
+
+async def test_a_client_returns_to_its_endpoints_and_asks_only_them_for_a_status(tmp_path):
+    async with sharded(tmp_path) as cluster, cluster.client(timeout=PATIENCE_S) as client:
+        await client.list_shards()
+        pool = client._pool
+        await pool.directory()
+        await cluster.stop_shard(0)
+        await pool.directory()
+        assert pool.for_request(job_pb2.ListJobsRequest()) is not pool
+        assert pool.for_request(cluster_pb2.GetStatusRequest()) is pool
+        await cluster.start_shard(0)
+        async with asyncio.timeout(PATIENCE_S):
+            while pool.for_request(job_pb2.ListJobsRequest()) is not pool:
+                await client.list_shards()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -184,6 +185,12 @@ class FakeClient:
 
     def __exit__(self, *_: object) -> None:
         pass
+
+    def _optional(self):
+        return contextlib.nullcontext()
+
+    def _shard_addresses(self):
+        return []
 
     def _note(self, call: str, *arguments: Any, **options: Any) -> None:
         self.calls.append((call, arguments, options))

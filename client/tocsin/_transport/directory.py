@@ -127,6 +127,11 @@ def namespace_of(request: Any) -> str:
     return name.partition("/")[0] if name.count("/") >= slashes else "default"
 
 
+def depends_on_port(request: Any) -> bool:
+    """Whether the answer may describe the process that was called, as a status does."""
+    return bool(request.DESCRIPTOR.file.name.endswith("cluster.proto"))
+
+
 def _first_name(request: Any) -> str:
     for field in ("job", "calendar"):
         if hasattr(request, field):

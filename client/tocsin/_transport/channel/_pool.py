@@ -40,7 +40,15 @@ from tocsin._transport.channel._grpc import (
 )
 from tocsin._transport.channel._status import refuse_too_large, with_details, with_error_details
 from tocsin._transport.channel._stream import SessionStream, TriggerStream
-from tocsin._transport.directory import OWNER, PINNED, SHARD, SHARD_AWARE, Directory, namespace_of
+from tocsin._transport.directory import (
+    OWNER,
+    PINNED,
+    SHARD,
+    SHARD_AWARE,
+    Directory,
+    depends_on_port,
+    namespace_of,
+)
 from tocsin._transport.forks import Forks
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Again, Failure, Retry
@@ -171,13 +179,15 @@ class Pool:
         if root._port_shard is None:
             return root
         shard = root._directory.owner(namespace_of(request))
-        if shard is None and root.calls_owners:
+        if shard is None and root.calls_owners and not depends_on_port(request):
             shard = root._detour
         return root if shard is None else root._shard_pool(shard, pins=False)
 
     async def locate(self, request: Any, within: float) -> Pool:
         """As `for_request`, after looking up a namespace that is used for the first time."""
         if self._port_shard is not None and self.calls_owners and PINNED.get() is None:
+            if self._detour is not None:  # to notice when the endpoints answer again
+                self._directory.refresh(self.directory)
             namespace = namespace_of(request)
             is_untried = self._is_seeded and not self._links  # the endpoints may all be down
             if (namespace or is_untried) and not self._directory.knows(namespace):
