@@ -43,6 +43,7 @@ async def test_members_change_in_every_shard_and_found_the_next_one(tmp_path):
         await cluster.whole()
         await client.remove_member("n1")
         assert await cluster.voters(0) == await cluster.voters(1) == {"n2"}
+        await until(lambda: "n2" in client._pool.nodes)  # a removed node lingers for that long
         await cluster.stop("n1")
 
         await cluster.add_shard()
