@@ -5,13 +5,16 @@ import os
 import re
 import signal
 import ssl
+import subprocess
+import sys
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from tests.support.api import config, free_address
-from tests.support.cluster import SETTINGS, Cluster
+from tests.support.cluster import PATIENCE_S, SETTINGS, Cluster
 from tests.support.web_cluster import web_cluster, with_web
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import Pool
@@ -66,6 +69,25 @@ async def test_a_node_restarts_its_web_process_and_takes_it_along(tmp_path):
         await Cluster(scratch).until("the web process ends", closed)
     finally:
         scratch.stop()
+
+
+@pytest.mark.parametrize("can_listen", [True, False])
+def test_a_web_process_ends_quietly_if_its_node_died_while_it_started(tmp_path, can_listen):
+    path = Scratch(tmp_path, ["n1"], SETTINGS).config
+    path.write_text(with_web(path.read_text()))
+    address = load(path, env={}).node("n1").web_address
+    unread, to_node = os.pipe()
+    os.close(unread)
+    with open(to_node) as stdout, nullcontext() if can_listen else listen(address):
+        ended = subprocess.run(
+            [sys.executable, "-m", "tocsin_node.web", path, "n1", tmp_path / "data", "INFO"],
+            input=b"",
+            stdout=stdout,
+            stderr=subprocess.PIPE,
+            timeout=PATIENCE_S,
+            check=False,
+        )
+    assert (ended.stderr.decode(), ended.returncode) == ("", 0 if can_listen else 1)
 
 
 async def test_tocsin_web_prints_a_login_link(tmp_path):

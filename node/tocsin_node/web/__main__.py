@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import os
 import signal
@@ -31,9 +32,15 @@ def main(path: str, node_id: str, data_dir: str, log_level: str) -> int:
         log_to_stderr(log_level, config.log.format)
         asyncio.run(run(Settings.of_node(config, node_id), _report_ready))
     except (ConfigError, UnknownNode, CertificateError, StartError) as error:
-        print(" ".join(str(error).split()), flush=True)
+        _tell_node(" ".join(str(error).split()))
         return 1
     return 0
+
+
+def _tell_node(line: str) -> None:
+    """Writes without a buffer, so that nothing is left to flush at exit if the node has died."""
+    with contextlib.suppress(BrokenPipeError):
+        os.write(sys.stdout.fileno(), f"{line}\n".encode(errors="replace"))
 
 
 def _report_ready(app: Starlette) -> None:
@@ -55,12 +62,12 @@ def _report_ready(app: Starlette) -> None:
         last = ""
         while True:
             if (alarm := app.state.log_followers.alarm()) != last:
-                print(last := alarm, flush=True)
+                _tell_node(last := alarm)
             await asyncio.sleep(ALARM_POLL_S)
 
     app.state.node_link.on_handed_over = stop
     loop.add_reader(sys.stdin, read_membership)
-    print(flush=True)
+    _tell_node("")
     app.state.alarm_task = keep_running(report_alarms, "reporting alarms to the node")
 
 
