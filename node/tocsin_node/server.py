@@ -126,7 +126,9 @@ class Server:
         )
         self.guard.source = self.shards.copies.receiver
         admins.listeners.append(lambda: self.guard.set_admins(admins.hashes))
-        self.relay = Relay(group.leadership, router, self._forwarder, self.shards.routing)
+        self.relay = Relay(
+            group.replica, group.leadership, router, self._forwarder, self.shards.routing
+        )
         self._queue = CallQueue(group.replica)
         self.interceptor = RoutingInterceptor(
             router, self.guard, self.relay, self._queue, self.shards.routing

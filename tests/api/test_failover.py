@@ -12,8 +12,9 @@ from tocsin._transport import retry, search
 from tocsin._transport.channel import _grpc, _pool
 from tocsin.v1 import cluster_pb2, job_pb2, worker_pb2
 from tocsin.worker import _connection
-from tocsin_node.api import forwarder, relay
+from tocsin_node.api import forwarder
 from tocsin_node.api.metadata import FORWARDED_KEY, RELAY_KEY
+from tocsin_node.core import shares
 
 RELAY = ((RELAY_KEY, "1"),)
 
@@ -217,8 +218,9 @@ async def test_a_relay_passes_on_the_leaders_error(net):
     assert found.fields == expected.fields
 
 
-async def test_relays_are_limited_and_end_with_their_caller(net, monkeypatch):
-    monkeypatch.setattr(relay, "RELAYS_MAX", 1)
+async def test_relays_are_limited_and_end_with_their_caller(net):
+    for server in net.cluster.servers.values():
+        server.group.replica.local_limits[shares.RELAYED_STREAMS].limit = 1
     follower = await a_follower(net)
     first = await session(follower)
     await first.read()

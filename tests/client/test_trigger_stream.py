@@ -116,6 +116,21 @@ async def test_each_has_its_own_outcome_and_they_travel_together(kit: Any) -> No
         assert script.calls == ["first", "alone"]  # a lone one needs no stream
 
 
+async def test_triggers_go_as_calls_while_the_node_has_no_room_for_a_stream(kit):
+    node = await kit.node()
+    script = Script(node)
+
+    async def full(requests, context):
+        await kit.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED")
+        yield
+
+    node.triggers = full
+    ids = [f"r{number}" for number in range(20)]
+    async with tocsin.AsyncClient([node.address]) as client:
+        assert await together(client, script, ids) == ids
+    assert sorted(script.calls) == sorted(["first", *ids])
+
+
 async def test_a_follower_s_stream_leads_to_the_leader_s(kit: Any) -> None:
     follower, leader = await kit.node("n1"), await kit.node("n2")
     script, other = Script(leader), Script(follower)

@@ -136,6 +136,8 @@ class _Line:
                     return
                 if failure.code == "UNIMPLEMENTED":
                     self._on_old_node()
+                if failure.reason == "OVERLOADED":
+                    return  # There is no room for a stream, which single calls do not need.
                 again = self._retry.next(failure)
                 if again is None:
                     return  # calls of their own meet the same, and say it

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterable, Awaitable, Callable
 from typing import Any
 
 import grpc
@@ -18,9 +18,12 @@ import grpc
 from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import CONNECT_TIMEOUT_S, Forwarder, forwarding_error
 from tocsin_node.api.metadata import RELAY_KEY, caller_metadata, forwarded_metadata
+from tocsin_node.core import shares
+from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method, Route
+from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
 from tocsin_node.service.terms import TermWatch
 from tocsin_node.shards.routing import Routing
@@ -33,18 +36,23 @@ class Relay:
 
     def __init__(
         self,
+        replica: Replica,
         leadership: LeaderStatus,
         router: Router,
         forwarder: Forwarder,
         shards: Routing | None = None,
     ) -> None:
         self._shards = shards
-        self.count = 0
+        self._limit = NodeLimit(replica, shares.RELAYED_STREAMS, RELAYS_MAX)
         self._node_id = leadership.node_id
         self._router = router
         self._forwarder = forwarder
         self._terms = TermWatch(leadership)
         self._closed = False
+
+    @property
+    def count(self) -> int:
+        return self._limit.total
 
     async def serve(
         self,
@@ -62,7 +70,7 @@ class Relay:
             self._shards is not None
             and (shard := self._shards.elsewhere(method, context)) is not None
         ):
-            with self._counted():
+            with self._limit.hold(holder(context.caller)):
                 await _to_shard(self._shards, shard, method, frames, write=write, context=context)
             return True
         if not context.relay or context.forwarded or method.route is not Route.LEADER_STREAM:
@@ -70,21 +78,9 @@ class Relay:
         leader = self._router.leader()
         if leader is None or leader[0] == self._node_id or self._closed:
             return False
-        with self._counted():
+        with self._limit.hold(holder(context.caller)):
             await self._to_leader(leader, method, frames, write, context)
         return True
-
-    @contextlib.contextmanager
-    def _counted(self) -> Iterator[None]:
-        if self.count >= RELAYS_MAX:
-            raise RequestError(
-                "OVERLOADED", f"this node is at its limit of {RELAYS_MAX} relayed streams"
-            )
-        self.count += 1
-        try:
-            yield
-        finally:
-            self.count -= 1
 
     async def _to_leader(
         self,

@@ -97,6 +97,12 @@ RESOURCES = (
     RUN_LOGS,
 )
 
+# These have no quota, and usage reports leave them out.
+TRIGGER_STREAMS = Resource("trigger_streams", "trigger streams", _REFUSE, replicated=False)
+WORKER_SESSIONS = Resource("worker_sessions", "worker sessions", _REFUSE, replicated=False)
+RELAYED_STREAMS = Resource("relayed_streams", "relayed streams", _REFUSE, replicated=False)
+BULK_OPERATIONS = Resource("bulk_operations", "bulk operations", _REFUSE, replicated=False)
+
 
 def room(*, limit: int, total: int, held: int) -> int:
     """How much a namespace may add to a refusing resource.

@@ -14,13 +14,14 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 
 from msgspec import structs
 
 from tocsin_node.admission import Parent, RequestError
-from tocsin_node.core import machine
+from tocsin_node.core import machine, shares
 from tocsin_node.core.command import RequestKey, SweepRuns
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.core.movement import ArrivalStep
@@ -33,6 +34,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service import status
 from tocsin_node.service._filters import RunFilter, runs_of_job
 from tocsin_node.service._pages import LOOK_EVERY, Slices
+from tocsin_node.service.node_limit import NodeLimit
 
 SLICE_RUNS = 100  # in one entry: a few milliseconds of work for each node
 SWEEPS_MAX = 100  # at once
@@ -60,6 +62,7 @@ class Sweeps:
         self._replica = replica
         self._slices = slices
         self._tasks: dict[str, tuple[bytes, asyncio.Task[Sweep]]] = {}  # by request id
+        self._limit = NodeLimit(replica, shares.BULK_OPERATIONS, SWEEPS_MAX)
 
     async def close(self) -> None:
         """Stops where it is; whoever leads goes on when it is asked again."""
@@ -68,10 +71,13 @@ class Sweeps:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def change(self, key: RequestKey, wide: Wide, *, timeout: float) -> Sweep:
+    async def change(self, key: RequestKey, wide: Wide, *, holder: str, timeout: float) -> Sweep:
         """Begins, joins or repeats a request; how far it has come when it is over, or for now.
 
         The caller has seen to it that the state is current.
+
+        Args:
+            holder: whose share of the node's limit a new request uses until it is over.
 
         Raises:
             RequestError, RaftError: as any change; what was done until then stays done.
@@ -79,10 +85,8 @@ class Sweeps:
         request_id = self._replica.state.requests.id_of(key)
         under_way = self._tasks.get(request_id)
         if under_way is None:
-            if len(self._tasks) >= SWEEPS_MAX:
-                raise RequestError(
-                    "OVERLOADED", f"{SWEEPS_MAX} bulk operations are already in progress"
-                )
+            held = ExitStack()
+            held.enter_context(self._limit.hold(holder))
             task = spawn(
                 self._sweep(key, wide),
                 f"bulk operation {request_id}",
@@ -90,6 +94,7 @@ class Sweeps:
             )
             self._tasks[request_id] = (key.digest, task)
             task.add_done_callback(lambda task: self._over(request_id, task))
+            task.add_done_callback(lambda _: held.close())
         else:
             digest, task = under_way
             if digest != key.digest:
@@ -99,7 +104,7 @@ class Sweeps:
         return task.result() if done else self._so_far(key)
 
     async def change_arrived(
-        self, key: RequestKey, wide: Wide, swept: Sweep, *, timeout: float
+        self, key: RequestKey, wide: Wide, swept: Sweep, *, holder: str, timeout: float
     ) -> Sweep:
         """After a finished request, also changes the runs that have since moved to this shard.
 
@@ -117,7 +122,9 @@ class Sweeps:
         earlier = replace(wide.filter, tests=(existed, *wide.filter.tests))
         has_arrived = arrival.step is ArrivalStep.ACTIVE
         again = structs.replace(key, id=f"{key.id}.{arrival.epoch}.{has_arrived:d}")
-        more = await self.change(again, replace(wide, filter=earlier), timeout=timeout)
+        more = await self.change(
+            again, replace(wide, filter=earlier), holder=holder, timeout=timeout
+        )
         count = more.changed_count
         return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 

@@ -12,7 +12,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.service.access.caller import ALL, Caller, Role
 
 
-def holder(caller: Caller, namespace: str) -> str:
+def holder(caller: Caller, namespace: str = "") -> str:
     """Whose share a call uses: the namespace that it names, the caller's only one, or its own."""
     if namespace and namespace != ALL:
         return namespace
@@ -29,6 +29,10 @@ class NodeLimit:
         self._replica = replica
         self._limit = replica.local_limits[resource] = shares.LocalLimit(resource, limit)
         replica.alarms.add(resource.name, self._alarms)
+
+    @property
+    def total(self) -> int:
+        return self._limit.held.total
 
     @contextlib.contextmanager
     def hold(self, holder: str, amount: int = 1) -> Iterator[None]:

@@ -388,9 +388,12 @@ class RunService:
             await self.check_sweep_id(request, context)
         body = _sweep_digest(request, wide.reason)
         key = self._key(context, request.request_id, body, namespace_of(request.parent))
-        swept = await self._sweeps.change(key, wide, timeout=context.timeout_s())
+        whose = holder(context.caller, wide.parent.namespace)
+        swept = await self._sweeps.change(key, wide, holder=whose, timeout=context.timeout_s())
         if swept.done and not request.parent:
-            swept = await self._sweeps.change_arrived(key, wide, swept, timeout=context.timeout_s())
+            swept = await self._sweeps.change_arrived(
+                key, wide, swept, holder=whose, timeout=context.timeout_s()
+            )
         return {
             "matched_count": swept.matched_count,
             "changed_count": swept.changed_count,

@@ -19,7 +19,7 @@ from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, params, refuse_field
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine
+from tocsin_node.core import machine, shares
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import DAY_MS, Job, Run, idempotency_key, namespace_of, utc_text
 from tocsin_node.core.result import Reason, Rejected, Result
@@ -32,6 +32,7 @@ from tocsin_node.service.access.permission import of_name
 from tocsin_node.service.base import ServiceBase, all_answers
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.node_limit import NodeLimit, holder
 
 TRIGGERS_MAX = 1_000  # of one call
 PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
@@ -74,6 +75,7 @@ class Triggers(ServiceBase):
         self._queue = queue
         self._proposer = proposer or replica
         self._streams: set[asyncio.Task[Any]] = set()  # who serves them
+        self._stream_limit = NodeLimit(replica, shares.TRIGGER_STREAMS, STREAMS_MAX)
         self._closed = False
 
     def close(self) -> None:
@@ -141,7 +143,14 @@ class Triggers(ServiceBase):
     async def StreamTriggers(  # noqa: N802
         self, request_iterator: AsyncIterable[job_pb2.StreamTriggersRequest], context: CallContext
     ) -> None:
-        self._check_room()
+        if self._closed:
+            raise _stopping()
+        with self._stream_limit.hold(holder(context.caller)):
+            await self._serve(request_iterator, context)
+
+    async def _serve(
+        self, request_iterator: AsyncIterable[job_pb2.StreamTriggersRequest], context: CallContext
+    ) -> None:
         stream = asyncio.current_task()
         assert stream is not None, "calls are served by tasks"
         self._streams.add(stream)
@@ -160,15 +169,6 @@ class Triggers(ServiceBase):
             for answer in answers:
                 answer.cancel()
             await asyncio.gather(*answers, return_exceptions=True)
-
-    def _check_room(self) -> None:
-        """Raises RequestError if no further stream can be served."""
-        if self._closed:
-            raise _stopping()
-        if len(self._streams) >= STREAMS_MAX:
-            raise RequestError(
-                "OVERLOADED", f"this node is at its limit of {STREAMS_MAX} trigger streams"
-            )
 
     async def _take(
         self,

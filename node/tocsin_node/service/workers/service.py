@@ -6,7 +6,8 @@ from collections.abc import AsyncIterable
 
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations
+from tocsin_node.admission import Violations
+from tocsin_node.core import shares
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import WorkerInfo
 from tocsin_node.leader.leases import Leases
@@ -15,6 +16,7 @@ from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.workers import _hosts
 from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
@@ -47,6 +49,7 @@ class WorkerService:
         self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases)
+        self._session_limit = NodeLimit(replica, shares.WORKER_SESSIONS, SESSIONS_MAX)
 
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
@@ -54,18 +57,15 @@ class WorkerService:
         if not self.leads():
             await context.write(self.redirect())
             return
-        if len(self.timers) >= SESSIONS_MAX:
-            raise RequestError(
-                "OVERLOADED", f"this node is at its limit of {SESSIONS_MAX} worker sessions"
-            )
-        stream = SessionStream(self, request_iterator, context)
-        self.timers.add(stream)
-        try:
-            await stream.run()
-        finally:
-            await self.timers.remove(stream)
-            if not self.timers:
-                await self.heartbeats.clear()
+        with self._session_limit.hold(holder(context.caller)):
+            stream = SessionStream(self, request_iterator, context)
+            self.timers.add(stream)
+            try:
+                await stream.run()
+            finally:
+                await self.timers.remove(stream)
+                if not self.timers:
+                    await self.heartbeats.clear()
 
     async def ListWorkers(  # noqa: N802
         self, request: worker_pb2.ListWorkersRequest, context: CallContext
