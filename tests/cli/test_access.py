@@ -34,6 +34,23 @@ def test_grant_sets_only_the_given_settings(tocsin, client, options, expected):
 
 
 @pytest.mark.parametrize(
+    ("arguments", "warning"),
+    [
+        ("billing --max-jobs 5", ""),
+        ("default --max-jobs 5", ""),
+        ("search --queue search", ""),
+        ("biling --queue reports", "warning: namespace biling is new; did you mean billing?\n"),
+        ("search --max-jobs 5", "warning: namespace search is new, and has no queue yet\n"),
+    ],
+)
+def test_grant_warns_about_a_namespace_that_looks_mistyped(tocsin, client, arguments, warning):
+    client.get_access = lambda: AccessPolicy(namespaces=[NamespacePolicy("billing", ["billing"])])
+    client.apply_access = lambda policy, merge: ["changed"]
+    result = tocsin("access", "grant", *arguments.split())
+    assert (result.exit_code, result.stderr) == (0, warning)
+
+
+@pytest.mark.parametrize(
     "option", ["--max-priority=10", "--max-payload-bytes=0", "--max-payload-bytes=1MB"]
 )
 def test_grant_rejects_a_bad_value(tocsin, option):

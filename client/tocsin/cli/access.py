@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from itertools import islice
@@ -162,8 +163,14 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
         raise click.UsageError("specify a queue, a fence prefix, a quota or a priority cap")
     with settings.client() as client:
         policy = AccessPolicy(namespaces=[NamespacePolicy(namespace, **fields)])
-        _review(client, policy, yes=yes, merge=True)
+        stored = _review(client, policy, yes=yes, merge=True)
         show_changes(settings, client.apply_access(policy, merge=True))
+    known = {"default", *(each.name for each in stored.namespaces)}
+    if namespace not in known:
+        if meant := difflib.get_close_matches(namespace, known, n=1, cutoff=0.8):
+            _output.note(f"warning: namespace {namespace} is new; did you mean {meant[0]}?")
+        elif not fields["queues"]:
+            _output.note(f"warning: namespace {namespace} is new, and has no queue yet")
 
 
 @access.command(short_help="Apply roles, grants and token hashes from a file.")
