@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from tests.support.cli import NOON, FakeClient
+from tests.support.cli import NOON, FakeClient, make_job
 from tocsin import Backfill
+from tocsin.diagnostics import Stall
 
 Tocsin = Callable[..., Result]
 
@@ -83,6 +84,18 @@ def test_many_are_asked_about(
     assert tocsin("job", "backfill", "hello", "--from", "2026-11-29", "--yes").exit_code == 0
     assert len(asked) == 3
     assert asked[-1]["times"] == asked[0]["times"] == (datetime(2026, 11, 29, tzinfo=UTC), None)
+
+
+@pytest.mark.parametrize("options", [["--status"], ["--status", "--wait"]])
+def test_a_backfill_that_waits_says_why_once(tocsin, client, monkeypatch, options):
+    stall = Stall(kind="no_worker", subject="q", message="no worker serves queue q", fix="")
+    client.get_job = lambda name: make_job(stalls=(stall,))
+    states = iter([COUNTED, COUNTED, OVER])
+    client.get_backfill = lambda name: next(states)
+    monkeypatch.setattr("tocsin.cli.job.backfill.WATCH_EVERY_S", 0)
+    result = tocsin("job", "backfill", "hello", *options)
+    assert result.exit_code == 0
+    assert result.stderr.count("blocked: no worker serves queue q\n") == 1
 
 
 def test_the_status_as_json(tocsin: Tocsin, asked: list[dict[str, Any]]) -> None:

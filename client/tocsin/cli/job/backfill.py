@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,8 +13,12 @@ from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
+from tocsin.errors import NotFound
 from tocsin.schedule import Every
 from tocsin.types import Backfill, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 WATCH_EVERY_S = 1.0
 DAY_S = 86_400
@@ -127,7 +132,11 @@ def backfill(
                 downstream=downstream,
                 request_id=request_id,
             )
-        while wait and found is not None and (found.end_time is None or found.unfinished_count):
+        causes: list[str] = []
+        while found is not None and (found.end_time is None or found.unfinished_count):
+            causes = _note_blocked(client, name, causes)
+            if not wait:
+                break
             _output.note(_words(found))
             time.sleep(WATCH_EVERY_S)
             found = client.get_backfill(name)
@@ -135,6 +144,18 @@ def backfill(
         _output.note(f"no backfill found for {name}")
         return
     _show(settings, found, _words(found))
+
+
+def _note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
+    """Returns what blocks the job, and prints the causes that are not yet `noted`."""
+    try:
+        causes = [stall.message for stall in client.get_job(name).stalls]
+    except NotFound:  # Deleting the job ends its backfill.
+        return []
+    for cause in causes:
+        if cause not in noted:
+            _output.note(f"blocked: {cause}")
+    return causes
 
 
 def _why_no_times(job: Job, from_time: datetime) -> str:
