@@ -44,6 +44,7 @@ class Shard:
         job_count: The jobs in those namespaces.
         active_run_count: Its runs that have not ended.
         cpu_load: The share of one core that its leader has used recently.
+        unreachable_ids: The members that its leader cannot reach.
     """
 
     id: int
@@ -58,6 +59,7 @@ class Shard:
     job_count: int
     active_run_count: int
     cpu_load: float
+    unreachable_ids: tuple[str, ...]
 
 
 class MoveState(enum.StrEnum):

@@ -19,6 +19,18 @@ from tocsin_node.core.result import Reason
 from tocsin_node.shards import folders, ports
 
 
+async def test_the_list_names_a_member_that_a_shard_cannot_reach(tmp_path):
+    async with hosts(tmp_path, 3) as cluster:
+        await cluster.add_shard()
+        await cluster.stop_shard("n3", 1)
+
+        async def is_named():
+            shards = await cluster.client.list_shards()
+            return [each.unreachable_ids for each in shards] == [(), ("n3",)]
+
+        await eventually(is_named)
+
+
 async def test_unusable_ports_are_refused_before_anything_is_recorded(tmp_path):
     async with hosts(tmp_path, 3) as cluster:
         await cluster.whole()

@@ -21,6 +21,7 @@ def from_shard(message: shard_pb2.Shard) -> Shard:
         job_count=message.job_count,
         active_run_count=message.active_run_count,
         cpu_load=message.cpu_load,
+        unreachable_ids=tuple(message.unreachable_ids),
     )
 
 

@@ -388,6 +388,8 @@ def _show_shards(settings: Settings, shards: Sequence[Shard]) -> None:
 def _status(one: Shard) -> str:
     if one.state is ShardState.FOUNDING:
         return f"founding: {one.error}" if one.error else "founding"
+    if one.unreachable_ids:
+        return f"cannot reach {', '.join(one.unreachable_ids)}"
     return one.error or "ok"
 
 

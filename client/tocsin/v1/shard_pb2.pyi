@@ -150,6 +150,7 @@ class Shard(_message.Message):
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     ACTIVE_RUN_COUNT_FIELD_NUMBER: _builtins.int
     CPU_LOAD_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_IDS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """0 for the home shard. Never reused."""
     port_offset: _builtins.int
@@ -180,6 +181,10 @@ class Shard(_message.Message):
     def http_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """By member id, for the members that have one."""
 
+    @_builtins.property
+    def unreachable_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The members that its leader cannot reach."""
+
     def __init__(
         self,
         *,
@@ -195,10 +200,11 @@ class Shard(_message.Message):
         job_count: _builtins.int = ...,
         active_run_count: _builtins.int = ...,
         cpu_load: _builtins.float = ...,
+        unreachable_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "api_addresses", b"api_addresses", "cpu_load", b"cpu_load", "error", b"error", "http_addresses", b"http_addresses", "id", b"id", "job_count", b"job_count", "leader_id", b"leader_id", "namespace_count", b"namespace_count", "port_offset", b"port_offset", "raft_addresses", b"raft_addresses", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_run_count", b"active_run_count", "api_addresses", b"api_addresses", "cpu_load", b"cpu_load", "error", b"error", "http_addresses", b"http_addresses", "id", b"id", "job_count", b"job_count", "leader_id", b"leader_id", "namespace_count", b"namespace_count", "port_offset", b"port_offset", "raft_addresses", b"raft_addresses", "state", b"state", "unreachable_ids", b"unreachable_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -195,6 +195,7 @@ class Lifecycle:
             proto.leader_id, proto.cpu_load = survey.leader_id, survey.cpu_load
             proto.namespace_count, proto.job_count = survey.namespace_count, survey.job_count
             proto.active_run_count = survey.active_run_count
+            proto.unreachable_ids.extend(survey.unreachable)
         return proto
 
 

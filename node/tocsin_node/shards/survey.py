@@ -36,6 +36,7 @@ class Survey(msgspec.Struct, frozen=True):
     job_count: int = 0
     active_run_count: int = 0
     cpu_load: float = 0.0
+    unreachable: tuple[str, ...] = ()
 
 
 SURVEY = Procedure("survey", bool, Survey)  # the request: whether to count namespaces
@@ -66,6 +67,7 @@ class Surveyor:
             job_count=len(state.jobs),
             active_run_count=len(state.waiting) + len(state.leases),
             cpu_load=self._load(),
+            unreachable=tuple(sorted(p.id for p in engine.peer_status() if not p.reachable)),
         )
 
     async def hold(self, leader_id: str) -> bool:
