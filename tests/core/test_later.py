@@ -18,6 +18,7 @@ def test_a_waiting_run_survives_a_snapshot_and_skips_no_occurrence(m):
     restore(m)
     m.due()
     assert m.refused(c.Grant(later.name, "w1", "w1")) is Reason.NOT_DUE
+    assert len(m.runs()) == 2
     scheduled = m.runs()[1].name
     m.succeed(scheduled, m.grant(scheduled))
     m.due()

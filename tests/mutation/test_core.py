@@ -10,6 +10,7 @@ from __future__ import annotations
 import pytest
 
 from tests.core import test_groups as cases
+from tests.core import test_keys, test_later
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
 from tests.properties.test_groups import play as play_twins
@@ -53,6 +54,10 @@ def stale_fires() -> None:
 def removed_limit() -> None:
     m = Machine()
     cases.test_a_limit_of_one_holds_for_the_entry_that_removes_it(m, cases.Nodes(m))
+
+
+def left_key():
+    test_keys.test_a_leased_run_keeps_its_limit_on_a_key_that_its_job_has_left(Machine(), "edited")
 
 
 MUTATIONS = (
@@ -265,10 +270,13 @@ MUTATIONS = (
     ),
     # -- overlap
     Mutation(
-        "overlap counts finished runs",
-        occurrences._decide,
-        "if own.active or own.pending",
-        "if own.runs",
+        "overlap counts runs that are finished or not due yet",
+        occurrences._overlap,
+        "if not (own.active or queued)",
+        "if not own.runs",
+        lambda: test_later.test_a_waiting_run_survives_a_snapshot_and_skips_no_occurrence(
+            Machine()
+        ),
     ),
     Mutation(
         "overlap is blind to a run that waits for its retry",
@@ -391,6 +399,7 @@ MUTATIONS = (
         keys.index_stray,
         "if scope is not None and (",
         "if False and (",
+        left_key,
     ),
     Mutation("a paused queue grants", limits._shut, "if gate.paused:", "if False:"),
     Mutation(
