@@ -1,6 +1,8 @@
 """A new namespace is placed by its first write."""
 
 import asyncio
+from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -34,6 +36,13 @@ async def test_new_namespaces_are_spread_over_the_shards_that_answer(cluster):
     assert set((await directory(cluster)).values()) == {0, 1, 2}
     for namespace, shard in (await directory(cluster)).items():
         assert (await cluster.state(shard)).jobs_by_namespace[namespace] == 2
+
+
+async def test_concurrent_first_writes_to_a_namespace_count_for_its_shard_alone(cluster):
+    place = partial((await cluster.leader()).shards.peers.call, 0, placing.PLACE)
+    # Each namespace is asked for three times before the first answer, once for each shard.
+    await asyncio.gather(*(place([placing.Wish(f"team{n // 3}")]) for n in range(18)))
+    assert Counter((await directory(cluster)).values()) == {0: 2, 1: 2, 2: 2}
 
 
 async def test_a_shard_that_is_down_gets_no_namespace(cluster):

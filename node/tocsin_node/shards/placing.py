@@ -60,6 +60,7 @@ class Placing:
         self._replica = replica
         self._peers = peers
         self._loads: dict[int, float] = {}
+        self._chosen: dict[str, int] = {}  # shard by namespace, since the loads were measured
         self._measured_ms = -math.inf
         self._measuring = asyncio.Lock()
         procedures.add(PLACE, self._place)
@@ -120,10 +121,18 @@ class Placing:
         if shard is None:
             granted = (state.access.policy(wish.namespace).queues for wish in group)
             used = set[str]().union(*granted, *(wish.queues for wish in group))
-            shard = least_loaded(state, self._loads) if used.isdisjoint(old_queues) else HOME
-        added = sum(wish.job_count + 1 for wish in group)
+            shard = self._free_choice(group) if used.isdisjoint(old_queues) else HOME
+        added = sum(wish.job_count + (wish.namespace not in self._chosen) for wish in group)
+        self._chosen.update((wish.namespace, shard) for wish in group)
         self._loads[shard] = self._loads.get(shard, math.inf) + added
         return shard
+
+    def _free_choice(self, group: Sequence[Wish]) -> int:
+        """Repeats the choice for concurrent first writes, since only one placement takes effect."""
+        for wish in group:
+            if wish.namespace in self._chosen:
+                return self._chosen[wish.namespace]
+        return least_loaded(self._replica.state, self._loads)
 
     async def _measure(self) -> None:
         now_ms = self._replica.clock.elapsed_ms
@@ -132,6 +141,7 @@ class Placing:
             if now_ms() - self._measured_ms > LOAD_FRESH_MS or shards != list(self._loads):
                 loads = await asyncio.gather(*map(self._load_of, shards))
                 self._loads, self._measured_ms = dict(zip(shards, loads, strict=True)), now_ms()
+                self._chosen.clear()
 
     async def _load_of(self, shard: int) -> float:
         if shard == self._replica.config.shard_id:
