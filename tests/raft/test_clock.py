@@ -221,6 +221,28 @@ async def test_heartbeats_carry_the_leader_s_time_and_every_node_is_measured(new
     assert [peer.fitness for peer in told] == [Fitness((), "2026f")] * 2
 
 
+async def test_what_a_node_said_before_its_restart_is_forgotten(new_cluster, monkeypatch):
+    cluster = new_cluster()
+    start_clocks(cluster)
+    for member in cluster.members.values():
+        await member.engine.start()
+
+    def n3():
+        return cluster.members["n1"].engine.peer_status()[1]
+
+    await cluster.until(lambda: n3().fitness == Fitness((), "2026f"))
+    with monkeypatch.context() as patch:
+        patch.setattr(ClockPings, "tick", lambda self: None)  # a restart between two ticks
+        patch.setattr("tocsin_node.raft._clock.FRESH_MS", 3_600_000)
+        await cluster.stop("n3")
+        await cluster.until(lambda: not n3().reachable)
+        cluster.members["n3"] = cluster.make("n3", clock=RunningClock(tzdata="2025b"))
+        await cluster.members["n3"].engine.start()
+        await cluster.until(lambda: n3().reachable)
+        assert n3().fitness in (None, Fitness((), "2025b"))
+    await cluster.until(lambda: n3().fitness == Fitness((), "2025b"))
+
+
 async def test_a_leader_whose_clock_is_off_hands_over_to_a_fit_node(new_cluster):
     cluster = new_cluster()
     clocks = start_clocks(cluster)

@@ -106,12 +106,16 @@ class ClockPings:
         now_ms = self._clock.elapsed_ms()
         for peer in self._members.peers:
             if not self._core.is_connected(peer):
-                self._answers.pop(peer.id, None)
+                self.forget(peer)
                 continue
             period_ms = PERIOD_MS if peer.id in self._answers else EAGER_PERIOD_MS
             if now_ms - self._asked_ms.get(peer.id, -PERIOD_MS) >= period_ms:
                 self._asked_ms[peer.id] = now_ms
                 self._core.send(peer, {"type": "clock_ping", "sent": now_ms})
+
+    def forget(self, node: Any) -> None:
+        """Drops the answer from an earlier link: the member may have restarted since."""
+        self._answers.pop(node.id, None)
 
     def handle_ping(self, node: Any, message: Message) -> None:
         fitness = self._fitness()

@@ -373,6 +373,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if rejoining:
             self._forget_acks(node)
         self.rejoin.linked(node, rejoining=rejoining)
+        if self.clocks is not None:
+            self.clocks.forget(node)
         self._replication.connected(node.id, self.match_index(node) or 0, self.now())
 
     def _forget_acks(self, node: PeerNode) -> None:

@@ -262,21 +262,19 @@ class Tzdata:
         raise AssertionError("the last try was refused")
 
     def _refuse_unless_everywhere(self, release: str) -> None:
-        behind = [
-            (node_id, theirs if reachable else "")
-            for node_id, theirs, reachable in self._fitness.releases()
-            if not reachable or release_order(theirs) < release_order(release)
-        ]
+        behind: dict[str, str] = {}
+        for node_id, theirs, reachable in self._fitness.releases():
+            if not reachable:
+                behind[node_id] = "is not reachable"
+            elif release_order(theirs) < release_order(release):
+                behind[node_id] = f"has {theirs or 'not reported its release yet'}"
         if not behind:
             return
-        words = [
-            f"{node_id} has {theirs}" if theirs else f"{node_id} is not reachable"
-            for node_id, theirs in behind
-        ]
+        words = [f"{node_id} {reason}" for node_id, reason in behind.items()]
         raise RequestError(
             "TZDATA_NOT_EVERYWHERE",
             f"tzdata {release} is not on every node: {', '.join(words)}",
-            detail={"nodes": ",".join(node_id for node_id, _ in behind), "release": release},
+            detail={"nodes": ",".join(behind), "release": release},
         )
 
     async def _count(self, update: _Update) -> int:
