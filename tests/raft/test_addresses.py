@@ -76,6 +76,34 @@ async def test_warnings_name_each_unreachable_peer_and_the_reason(named, dns, ca
     )
 
 
+async def test_a_peer_that_was_linked_between_two_checks_is_not_reported(named, dns, monkeypatch):
+    checks, due, diagnosed, sleep = [], asyncio.Event(), [], asyncio.sleep
+
+    async def controlled_sleep(seconds):
+        if seconds != transport.UNLINKED_WARNING_S or due.is_set():
+            checks.append(seconds)
+            return await sleep(seconds)
+        return await due.wait()
+
+    async def diagnose(own, peer):
+        diagnosed.append((own.id, peer.id))
+        return "down"
+
+    monkeypatch.setattr(transport, "UNLINKED_WARNING_S", 3_600)
+    monkeypatch.setattr(transport, "LOG_PERIOD_S", 7_200)
+    monkeypatch.setattr(transport, "diagnose_link", diagnose)
+    monkeypatch.setattr(asyncio, "sleep", controlled_sleep)
+    dns["n1.example"] = ["127.0.0.1"]
+    await named.start_on("n2", "127.0.0.1")
+    await named.start_on("n1", "127.0.0.1")
+    await until(named.linked)
+    await named.stop("n1")
+    await until(lambda: not named.linked())
+    due.set()
+    await until(lambda: checks.count(3_600) == 2)
+    assert diagnosed == [("n2", "n3")]
+
+
 async def connected_ip(dialer):
     with await dialer.connect() as sock:
         return sock.getpeername()[0]

@@ -247,6 +247,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._listener: socket.socket | None = None
         self._links: dict[str, _Link] = {}
         self._link_ended = asyncio.Event()
+        self._ended_links: collections.Counter[str] = collections.Counter()  # by node id
         self._greeting: dict[_Link, None] = {}  # An ordered set: the oldest comes first.
         self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
@@ -370,9 +371,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     async def _warn_while_unlinked(self, peer: PeerNode) -> None:
         while True:
-            was_linked = self.is_linked(peer)
+            ended = self._ended_links[peer.id]
             await asyncio.sleep(UNLINKED_WARNING_S)
-            if was_linked or self.is_linked(peer):
+            if self.is_linked(peer) or self._ended_links[peer.id] != ended:
                 continue
             reason = await diagnose_link(self._members.own, peer)
             if not self.is_linked(peer):
@@ -663,6 +664,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         node = link.node
         if node is not None and self._links.get(node.id) is link:
             del self._links[node.id]
+            self._ended_links[node.id] += 1
             self._link_ended.set()
             if link.spoken:
                 logger.info("%s: connection to node %s closed", self._members.own.id, node.id)
