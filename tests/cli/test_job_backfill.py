@@ -14,6 +14,7 @@ from click.testing import Result
 from tests.support.cli import NOON, FakeClient, make_job
 from tocsin import Backfill
 from tocsin.diagnostics import Stall
+from tocsin.errors import Overloaded
 
 Tocsin = Callable[..., Result]
 
@@ -96,6 +97,16 @@ def test_a_backfill_that_waits_says_why_once(tocsin, client, monkeypatch, option
     result = tocsin("job", "backfill", "hello", *options)
     assert result.exit_code == 0
     assert result.stderr.count("blocked: no worker serves queue q\n") == 1
+
+
+def test_a_failure_to_read_the_job_does_not_fail_the_backfill(tocsin, client):
+    def get_job(name):
+        raise Overloaded("too many calls")
+
+    client.get_job = get_job
+    client.get_backfill = lambda name: COUNTED
+    result = tocsin("job", "backfill", "hello", "--status")
+    assert (result.exit_code, result.stderr) == (0, "")
 
 
 def test_the_status_as_json(tocsin: Tocsin, asked: list[dict[str, Any]]) -> None:

@@ -13,7 +13,7 @@ from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.errors import NotFound
+from tocsin.errors import ApiError
 from tocsin.schedule import Every
 from tocsin.types import Backfill, Job
 
@@ -150,8 +150,8 @@ def _note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
     """Returns what blocks the job, and prints the causes that are not yet `noted`."""
     try:
         causes = [stall.message for stall in client.get_job(name).stalls]
-    except NotFound:  # Deleting the job ends its backfill.
-        return []
+    except ApiError:  # The backfill's own status decides the result.
+        return noted
     for cause in causes:
         if cause not in noted:
             _output.note(f"blocked: {cause}")
