@@ -39,6 +39,7 @@ def test_grant_sets_only_the_given_settings(tocsin, client, options, expected):
         ("billing --max-jobs 5", ""),
         ("default --max-jobs 5", ""),
         ("search --queue search", ""),
+        ("billing-2 --queue reports", ""),
         ("biling --queue reports", "warning: namespace biling is new; did you mean billing?\n"),
         ("search --max-jobs 5", "warning: namespace search is new, and has no queue yet\n"),
     ],

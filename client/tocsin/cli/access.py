@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 LOG_TAIL = 100
+_NUMBERING = "-_.0123456789"
 
 
 def _policy_options(function: Function) -> Function:
@@ -167,7 +168,9 @@ def grant(settings: Settings, /, *, namespace: str, yes: bool, **fields: Any) ->
         show_changes(settings, client.apply_access(policy, merge=True))
     known = {"default", *(each.name for each in stored.namespaces)}
     if namespace not in known:
-        if meant := difflib.get_close_matches(namespace, known, n=1, cutoff=0.8):
+        # A numbered sibling, such as team-2 beside team-1, is deliberate.
+        others = [each for each in known if each.rstrip(_NUMBERING) != namespace.rstrip(_NUMBERING)]
+        if meant := difflib.get_close_matches(namespace, others, n=1, cutoff=0.8):
             _output.note(f"warning: namespace {namespace} is new; did you mean {meant[0]}?")
         elif not fields["queues"]:
             _output.note(f"warning: namespace {namespace} is new, and has no queue yet")
