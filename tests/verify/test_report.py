@@ -158,6 +158,22 @@ def test_minutes_go_on_with_new_seeds_until_they_are_over(
     assert json.loads(capsys.readouterr().out)["drills"] == 3
 
 
+def test_an_interrupted_list_of_scenarios_is_no_success(monkeypatch, capsys, tmp_path):
+    def hold(task):
+        if task.name == "flood":
+            raise KeyboardInterrupt
+        return _held(task.name, task.seed)
+
+    monkeypatch.setattr(runner, "_hold", hold)
+    file = tmp_path / "report.json"
+    assert runner.main(runner.Options(7, ["brief", "flood"], json_file=str(file))) == 1
+    summary = json.loads(capsys.readouterr().out)
+    assert (summary["ok"], summary["drills"]) == (False, 1)
+    assert summary["not_held"] == ["flood, seed 7: interrupted"]
+    written = json.loads(file.read_text())
+    assert (written["ok"], written["not_held"]) == (False, summary["not_held"])
+
+
 def test_minutes_end_at_once_if_nothing_can_be_held(monkeypatch: pytest.MonkeyPatch) -> None:
     lacking = replace(SCENARIOS["brief"], missing=lambda: "there is no such thing")
     monkeypatch.setattr(runner, "SCENARIOS", {**SCENARIOS, "brief": lacking})

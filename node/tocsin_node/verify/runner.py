@@ -14,7 +14,7 @@ import secrets
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass
 from functools import partial
@@ -91,7 +91,8 @@ def main(options: Options) -> int:
     found: list[Held | NotHeld] = []
     began = time.monotonic()
     tasks, left_s = _plan(options, found, console)
-    holding = _side_by_side(tasks, options.at_once) if options.at_once > 1 else map(_hold, tasks)
+    at_once = options.at_once
+    holding = _side_by_side(iter(tasks), at_once) if at_once > 1 else map(_hold, tasks)
     try:
         for each in holding:
             found.append(each)
@@ -101,6 +102,9 @@ def main(options: Options) -> int:
             )
     except KeyboardInterrupt:
         console.print("interrupted; results so far:")
+        if not options.minutes:
+            done = {(_name(each), _seed(each)) for each in found}
+            found += [NotHeld(t, "interrupted") for t in tasks if (t.name, t.seed) not in done]
     # Side by side they end in another order than that of the list.
     found.sort(key=lambda each: list(SCENARIOS).index(_name(each)))
     return _finish(found, options, console, took_s=time.monotonic() - began)
@@ -108,7 +112,7 @@ def main(options: Options) -> int:
 
 def _plan(
     options: Options, found: Sequence[Held | NotHeld], console: Console
-) -> tuple[Iterator[Task], Callable[[], float]]:
+) -> tuple[Iterable[Task], Callable[[], float]]:
     """Which drills are to be held, and about how many seconds the rest of them takes.
 
     Args:
@@ -143,7 +147,7 @@ def _plan(
         done = sum(SCENARIOS[_name(each)].seconds for each in found)
         return (time.monotonic() - began) * (whole - done) / done
 
-    return iter(tasks), left_s
+    return tasks, left_s
 
 
 def _side_by_side(tasks: Iterator[Task], at_once: int) -> Iterator[Held | NotHeld]:
@@ -262,8 +266,8 @@ def _finish(
         "skipped": list(map(str, skipped)),
         "duration_s": round(took_s),
     }
+    ok = everything["ok"] = bool(drills) and everything["ok"] and not failed
     write_reports(drills, everything, not_held, options, console)
-    ok = bool(drills) and everything["ok"] and not failed
     kept = ("occurrences", "broken", "not_held", "skipped", "duration_s")
     brief = {key: everything[key] for key in kept}
     print(json.dumps({"drills": len(drills), **brief, "ok": ok}), flush=True)
@@ -326,3 +330,7 @@ def _console() -> Console:
 
 def _name(each: Held | NotHeld) -> str:
     return each.scenario.name if isinstance(each, Held) else each.task.name
+
+
+def _seed(each: Held | NotHeld) -> int:
+    return each.seed if isinstance(each, Held) else each.task.seed
