@@ -1,4 +1,4 @@
-"""Orders the test files, and lists skipped tests at the end of a run."""
+"""Prepares the test process, orders the test files, and lists skipped tests at the end."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import Generator
 
+import pysyncobj.syncobj
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
@@ -40,6 +41,15 @@ def pytest_configure() -> None:
 def _no_saved_login(tmp_path_factory) -> None:
     """Commands must not find the cluster that the developer has signed in to."""
     os.environ["XDG_CONFIG_HOME"] = str(tmp_path_factory.mktemp("config"))
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_elections_from_pauses():
+    from tests.support.pauses import PauselessClock
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pysyncobj.syncobj, "monotonicTime", PauselessClock())
+        yield
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
