@@ -156,6 +156,19 @@ def test_a_change_that_may_have_happened_says_so_and_names_its_request_id(
     assert "taken effect" not in str(read)
 
 
+@pytest.mark.parametrize("reason", ["SHARD_UNAVAILABLE", "NAMESPACE_MOVING", "WRONG_SHARD"])
+def test_a_last_try_that_the_deadline_ends_does_not_hide_a_shard_error(reason):
+    answer, timeout = _failure(reason=reason, message="shard 1"), _failure("DEADLINE_EXCEEDED")
+    error = _retry.out_of_time([answer, timeout], what="CreateJob", timeout=4, request_id="id")
+    assert (type(error), error.reason) == (errors.Unavailable, reason)
+    assert f"{reason}: shard 1" in error.message
+    assert error.may_have_taken_effect
+    silent = _retry.out_of_time(
+        [answer, timeout, timeout], what="ListJobs", timeout=9, request_id=None
+    )
+    assert type(silent) is errors.DeadlineExceeded
+
+
 def test_a_bug_of_a_node_may_show_after_the_change_was_done() -> None:
     assert _retry.may_have_taken_effect([_failure("INTERNAL", "INTERNAL")], "id-1")
     assert not _retry.may_have_taken_effect([_failure("NOT_FOUND", "JOB_NOT_FOUND")], "id-1")

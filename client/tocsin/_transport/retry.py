@@ -28,6 +28,7 @@ REDIALS_MAX = 3  # "not leader" answers followed at once, without a pause
 
 _LEADERLESS = frozenset({"NOT_LEADER", "NO_LEADER", "LEADER_NOT_READY"})
 _MISDIRECTED = frozenset({"WRONG_SHARD", "NAMESPACE_MOVING"})  # no fault of the node
+_SHARD_REASONS = _MISDIRECTED | {"SHARD_UNAVAILABLE"}
 _REPEATABLE_REASONS = _LEADERLESS | {
     "OUTCOME_UNKNOWN",
     "SHUTTING_DOWN",
@@ -167,6 +168,8 @@ def out_of_time(
     `timeout` is None for a call that failed early and is not retried.
     """
     outcome = "failed" if timeout is None else f"did not complete within {timeout:g} s"
+    uncertain = may_have_taken_effect(failures, request_id)
+    failures = _without_cut_try(failures)
     tried = {failure.node: failure for failure in failures}
     said = "; ".join(
         f"{failure.node} ({failure.address}): {failure.summary()}"
@@ -174,7 +177,6 @@ def out_of_time(
         else f"{failure.node}: {failure.summary()}"
         for failure in tried.values()
     )
-    uncertain = may_have_taken_effect(failures, request_id)
     kind, hint = _kind_and_hint(failures, list(tried.values()), uncertain=uncertain)
     if uncertain:
         hint += (
@@ -190,6 +192,16 @@ def out_of_time(
     )
     error.may_have_taken_effect = uncertain
     return error
+
+
+def _without_cut_try(failures: Sequence[Failure]) -> Sequence[Failure]:
+    """A node takes seconds to report a shard error, so the deadline often ends the last try."""
+    match failures:
+        case [*_, answer, Failure(code="DEADLINE_EXCEEDED", reason="")] if (
+            answer.reason in _SHARD_REASONS
+        ):
+            return failures[:-1]
+    return failures
 
 
 def may_have_taken_effect(failures: Sequence[Failure], request_id: str | None) -> bool:
