@@ -34,7 +34,7 @@ from tocsin_node.core.movement import ExclusiveKind, MoveState, Step
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.sharding import ShardState
 
-SCHEMA = 6  # of the commands and records that this release understands; see Command
+SCHEMA = 7  # of the commands and records that this release understands; see Command
 NOTIFY_SCHEMA = 3  # since which jobs can be subscriptions
 
 
