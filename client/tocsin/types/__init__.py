@@ -1,0 +1,123 @@
+"""The immutable values that the client takes and returns.
+
+Times are aware datetimes in UTC. The cluster sets fields marked "Output only", and ignores them in
+requests. An enum's UNKNOWN stands for a value that is newer than this library.
+"""
+
+# The API reference lists the types in the order of these imports. The imports that look unused let
+# `typing.get_type_hints` resolve the annotations of the types, which it looks up in this module.
+# ruff: noqa: F401, I001
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from tocsin._needs import JobTimes, Need
+from tocsin.calendar import OnExcluded, WideChangeProgress
+from tocsin.diagnostics import Stall
+from tocsin.params import Param
+from tocsin.schedule import Schedule
+from tocsin.types._enums import (
+    OverlapPolicy,
+    MisfirePolicy,
+    AfterCondition,
+    RunState,
+    RunCause,
+    EventKind,
+    AttemptOutcome,
+    OccurrenceOutcome,
+    AuditFaultKind,
+    NodeRole,
+    QueueKind,
+)
+from tocsin.types._jobs import RetryPolicy, After, Notify, Event, JobAlert, Job, Applied
+from tocsin.types._runs import (
+    AttemptError,
+    ProcessExit,
+    AttemptDetails,
+    Attempt,
+    Part,
+    Children,
+    Run,
+    RunChanges,
+    ExportPage,
+)
+from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
+from tocsin.types._queues import RateLimit, Queue
+from tocsin.types._occurrences import (
+    Fire,
+    Preview,
+    OccurrenceRange,
+    AuditFault,
+    OccurrenceResult,
+    JobAudit,
+    ExplanationStep,
+    Explanation,
+)
+from tocsin.types._workers import Fence, Host, WorkerInfo
+from tocsin.types._cluster import Member, Restored, Backup, ClusterStatus
+from tocsin.types._tzdata import TzdataMember, TzdataStatus, TzdataMove, TzdataPlan, TzdataApplied
+
+__all__ = [
+    "After",
+    "AfterCondition",
+    "Applied",
+    "Attempt",
+    "AttemptDetails",
+    "AttemptError",
+    "AttemptOutcome",
+    "AuditFault",
+    "AuditFaultKind",
+    "Backfill",
+    "Backup",
+    "Children",
+    "ClusterStatus",
+    "Event",
+    "EventKind",
+    "Explanation",
+    "ExplanationStep",
+    "ExportPage",
+    "Fence",
+    "Fire",
+    "Host",
+    "ItemResult",
+    "Job",
+    "JobAlert",
+    "JobAudit",
+    "JobResult",
+    "JobTimes",
+    "Member",
+    "MisfirePolicy",
+    "Need",
+    "NodeRole",
+    "Notify",
+    "OccurrenceOutcome",
+    "OccurrenceRange",
+    "OccurrenceResult",
+    "OverlapPolicy",
+    "Part",
+    "Preview",
+    "ProcessExit",
+    "Queue",
+    "QueueKind",
+    "RateLimit",
+    "Restored",
+    "RetryPolicy",
+    "Run",
+    "RunCause",
+    "RunChanges",
+    "RunState",
+    "Trigger",
+    "TzdataApplied",
+    "TzdataMember",
+    "TzdataMove",
+    "TzdataPlan",
+    "TzdataStatus",
+    "WideChange",
+    "WorkerInfo",
+]
+
+# Pickles and reprs name this module, so that they do not depend on the layout of the package.
+for _name in __all__:
+    if globals()[_name].__module__.startswith(f"{__name__}."):
+        globals()[_name].__module__ = __name__

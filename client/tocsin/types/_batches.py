@@ -1,0 +1,115 @@
+"""The items and results of operations on many jobs or runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+from tocsin._needs import JobTimes
+
+
+@dataclass(frozen=True, kw_only=True)
+class ItemResult:
+    """The result for one item of a batch.
+
+    Attributes:
+        name: The item's name.
+        reason: Why it was rejected, as in `ApiError`. Empty on success.
+        message: A description of the error.
+    """
+
+    name: str
+    reason: str
+    message: str
+
+    @property
+    def ok(self) -> bool:
+        """Whether the item succeeded."""
+        return not self.reason
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobResult(ItemResult):
+    """The result for one job of `Client.apply_jobs`.
+
+    Attributes:
+        created: The job did not exist before.
+        changed: The definition changed.
+    """
+
+    created: bool
+    changed: bool
+
+
+@dataclass(frozen=True)
+class Trigger:
+    """One run for `Client.trigger_many` to create.
+
+    Attributes:
+        job: The job's name.
+        payload: Replaces the job's payload for this run.
+        params, args, env: As in `Client.trigger`.
+    """
+
+    job: str
+    payload: bytes | None = None
+    params: Mapping[str, Any] | None = None
+    args: Mapping[str, Any] | None = None
+    env: Mapping[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class Backfill:
+    """The progress of a backfill, which creates runs for past occurrences.
+
+    Attributes:
+        id: The log index of the entry that started it. 0 if it was only counted, or had nothing to
+            run.
+        job: The job's name.
+        from_time, to_time: The range of nominal times, inclusive.
+        max_concurrent_runs: The most unfinished runs that it keeps at once.
+        total_count: The number of occurrences to run.
+        done_count: The number of occurrences whose runs have been created.
+        unfinished_count: The number of unfinished runs from any backfill of this job.
+        begin_time: When it started.
+        end_time: When it stopped creating runs. None until then.
+        cancelled: It was cancelled before it completed.
+        last_time: The latest nominal time that it would run. Set only if it was only counted.
+        downstream: The downstream jobs that it reruns, in order. The counts include their runs.
+        left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
+        failed_count: If it has downstream jobs, how many of its runs failed or were cancelled.
+    """
+
+    id: int
+    job: str
+    from_time: datetime | None
+    to_time: datetime | None
+    max_concurrent_runs: int
+    total_count: int
+    done_count: int
+    unfinished_count: int
+    begin_time: datetime | None = None
+    end_time: datetime | None = None
+    cancelled: bool = False
+    last_time: datetime | None = None
+    downstream: Sequence[JobTimes] = ()
+    left_out: Sequence[str] = ()
+    failed_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class WideChange:
+    """The result of `Client.cancel_matching` or `Client.retry_matching`.
+
+    Attributes:
+        matched_count: The number of runs that matched.
+        changed_count: How many of those were changed. 0 with `validate_only`.
+        matched_jobs: With `validate_only`, the count for each of the 100 jobs with the most
+            matches, most first.
+    """
+
+    matched_count: int
+    changed_count: int
+    matched_jobs: Mapping[str, int] = field(default_factory=dict)

@@ -1,0 +1,359 @@
+"""Job definitions and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any
+
+from tocsin import _values
+from tocsin._items import items
+from tocsin._needs import Need
+from tocsin.calendar import OnExcluded
+from tocsin.diagnostics import Stall
+from tocsin.params import Param
+from tocsin.schedule import Schedule
+from tocsin.types._enums import (
+    AfterCondition,
+    EventKind,
+    MisfirePolicy,
+    OverlapPolicy,
+    RunState,
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class RetryPolicy:
+    """Retries with exponential backoff. None and 0 select the cluster's default.
+
+    Attributes:
+        max_attempts: Attempts per run, including the first, 1 to 1,000. Normally 3.
+        initial_backoff: The delay before the second attempt. Normally 10 seconds.
+        backoff_multiplier: The factor by which each delay grows, 1 to 100. Normally 2.
+        max_backoff: The longest delay. Normally 1 hour.
+        non_retryable_errors: Values of `AttemptError.kind` that fail the run without a retry.
+    """
+
+    max_attempts: int = 0
+    initial_backoff: timedelta | None = None
+    backoff_multiplier: float = 0.0
+    max_backoff: timedelta | None = None
+    non_retryable_errors: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class After:
+    """A dependency: the job runs after each run of the upstream job that meets the condition.
+
+    Attributes:
+        job: The upstream job's name.
+        condition: Which outcomes start the dependent job.
+    """
+
+    job: str
+    condition: AfterCondition = AfterCondition.SUCCESS
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "condition", AfterCondition(self.condition))
+
+
+@dataclass(frozen=True)
+class Notify:
+    """Makes a job a subscription. Each matching event creates a run of it.
+
+    Attributes:
+        events: The kinds of event. If empty, all except ATTEMPT_FAILED and alarms.
+        jobs: Jobs in the subscription's namespace. If empty, all of them.
+        after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
+            a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
+        summary: The least time between deliveries, 1 s to 1 day. The events in between arrive as a
+            SUMMARY. Not for webhooks and commands.
+    """
+
+    events: Sequence[EventKind | str] = ()
+    jobs: Sequence[str] = ()
+    after_failures: int = 0
+    summary: timedelta | None = None
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
+        object.__setattr__(self, "jobs", items(self.jobs))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Event:
+    """The event that a subscription's run delivers.
+
+    Attributes:
+        kind: What happened.
+        job: The affected job, or the subscription for SUMMARY. Empty for an alarm, whose kind and
+            text are in `error_kind` and `error_message`.
+        job_uid: The job's `uid`, which distinguishes it from a deleted job of the same name.
+        run: The affected run. Empty for ALERT_RAISED.
+        log_index: The log index of the entry that caused the event.
+        time: The cluster time of that entry.
+        attempt: The number of attempts that the run had used.
+        max_attempts: The run's attempt limit.
+        fencing_token: The fencing token of its last attempt, or 0.
+        error_kind: The kind of error, if the attempt failed.
+        error_message: The error message as plain text. Over 1,024 characters, its middle is cut.
+        failure_streak: For DEAD_LETTER, the job's failed runs in a row, including this one. For
+            RECOVERED, the number that the success ended.
+        events: For SUMMARY, its events, oldest first, each with the end of its error message.
+        dashboard_url: The address of the dashboard, if a node serves one. Set only in a handler.
+        nominal_time, covers_from_time, covers_to_time, covers_count, upstream: Those of the
+            affected run.
+    """
+
+    kind: EventKind
+    job: str
+    job_uid: int
+    run: str
+    log_index: int
+    time: datetime
+    attempt: int = 0
+    max_attempts: int = 0
+    fencing_token: int = 0
+    error_kind: str = ""
+    error_message: str = ""
+    failure_streak: int = 0
+    events: Sequence[Event] = ()
+    dashboard_url: str = field(default="", compare=False)
+    nominal_time: datetime | None = None
+    covers_from_time: datetime | None = None
+    covers_to_time: datetime | None = None
+    covers_count: int = 0
+    upstream: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobAlert:
+    """The job has not succeeded in time, or the leader cannot plan it (`log_index` is 0)."""
+
+    raise_time: datetime
+    log_index: int
+    message: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Job:
+    """A stored definition of what to run and when. None, 0, empty and DEFAULT select defaults.
+
+    Attributes:
+        name: `namespace/job`, or `job` in the namespace `default`. Each part matches
+            `[a-z0-9][a-z0-9._-]{0,62}`.
+        handler: The name of the code that a worker runs.
+        schedules: At most 16. A job without schedules runs only on demand.
+        needs: Jobs whose runs for the same period must succeed before a scheduled run starts, at
+            most 16. Give `Need` values or names.
+        needs_timeout: How long a run waits for `needs` before it fails. None means 24 hours.
+        after: Upstream jobs, at most 16. Give `After` values, or names to run after each success.
+        queue: The queue that routes its runs to workers. Empty means `default`.
+        payload: The handler's input, normally at most 256 KiB. See `Job.json`.
+        content_type: The media type of `payload`. Empty means `application/json`.
+        retry_policy: How failed attempts are retried.
+        attempt_timeout: The maximum duration of one attempt, 1 second to 31 days. None means 24
+            hours.
+        lease_duration: How long a lease lasts without a heartbeat, 1 second to 1 hour. Normally 30
+            seconds.
+        priority: 0 (lowest) to 9 (highest). None means 5.
+        overlap_policy: What happens to an occurrence while an earlier run is unfinished.
+        misfire_policy: What happens to occurrences that are noticed later than `misfire_grace`.
+        misfire_grace: How late an occurrence can be noticed and still count as on time, up to 31
+            days. Normally 60 seconds.
+        catchup_limit: The most occurrences that the misfire policy ALL runs, up to 1,000. 0 means
+            100.
+        labels: Labels for filtering. At most 32, with keys and values of up to 63 characters.
+        jitter: Delays each run by a fixed offset within this window, derived from the job's name.
+            At most 24 hours.
+        must_succeed_within: Raises an alert if no run succeeds for this long, even during a pause.
+        last_success_time: Output only. Tracked only for jobs with `must_succeed_within`.
+        alert: Output only. Set if the job has not succeeded in time or cannot be planned.
+        max_runs: The job finishes once this many occurrences have run or been covered by a run. 0
+            means no limit.
+        start_deadline: A run that is not leased this long after its due time is cancelled, and its
+            occurrence is recorded as skipped. None means that it runs however late.
+        max_concurrent_runs: The most runs that can be leased at once. 0 means no limit.
+            `overlap_policy` also applies, and by default allows only one.
+        concurrency_key: Jobs in a namespace that have the same key share the limit
+            `max_concurrent_per_key`.
+        max_concurrent_per_key: The most runs with this key that can be leased at once. 0 means 1.
+        exclusions: Calendars in the job's namespace that exclude times from its schedules. At most
+            8.
+        on_excluded: Whether an excluded occurrence is skipped or moved to the next allowed instant.
+        exclusion_note: Output only. Why its calendars, or a change to them, stop it from firing.
+        notify: Makes the job a subscription, which runs on events from other jobs.
+        dropped_event_count: Output only. Events dropped because the subscription had 1,000
+            unfinished runs.
+        last_dropped_event_time: Output only. When an event was last dropped.
+        dead_letter_count: Output only. The number of retained runs that ended as FAILED.
+        waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
+        stalls: Output only. What keeps the job from running until someone acts.
+        uid: Output only. The log index of the job's creation.
+        etag: The log index of its last change. If not 0, `apply_job` fails when the job has
+            changed.
+        paused, pause_note: Output only. Set by `pause_job`.
+        next_fire_time: Output only. The next nominal time. None if there is none or the job is
+            paused.
+        create_time, update_time: Output only.
+        mark_time: Output only. Every nominal time up to this one has been decided.
+        active_run_count: Output only. The number of unfinished runs.
+        finished: Output only. Its schedules have all ended, or it has reached `max_runs`.
+        occurrence_run_count: Output only. The number of occurrences that ran or were covered.
+        description: What the job is for. At most 1,024 characters.
+        keep_runs: The number of finished runs to keep, up to 10,000. 0 for the cluster's default.
+        uncounted_drains: How many attempts of a run, up to 100, a worker's drain may stop without
+            counting toward `max_attempts`.
+        finish_within: Raises an event for a run that has not finished this long after its nominal
+            time, even if it is queued or was skipped.
+        pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
+            1,000. 0 for never.
+        start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        params: The values that an operator may set when triggering the job, at most 32.
+        parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
+        each_host: Runs a child on every host of the queue, or on those that have these labels.
+        max_parallel: The most children of the job that run at once. 0 for no limit.
+        tolerate: How many children of a run may fail while the run succeeds.
+        host_wait: How long a child waits for an absent host. Default: 10 minutes.
+        held: Output only. Its pause also keeps waiting runs from starting.
+        resume_time: Output only. When its pause ends by itself.
+        held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
+            pause, that a resume would start. `get_job` sets them.
+        last_run, last_run_state, last_run_time: Output only. Describes the retained run that
+            finished last.
+        payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
+
+    Example:
+        >>> job = Job(
+        ...     name="billing/report",
+        ...     handler="report",
+        ...     schedules=[Cron("0 7 * * *", "Europe/Berlin")],
+        ...     payload=Job.json(region="eu"),
+        ...     retry_policy=RetryPolicy(max_attempts=5),
+        ... )
+        >>> client.apply_job(job).job.queue
+        'default'
+    """
+
+    name: str
+    handler: str
+    schedules: Sequence[Schedule] = ()
+    after: Sequence[After | str] = ()
+    queue: str = ""
+    payload: bytes = b""
+    content_type: str = ""
+    retry_policy: RetryPolicy | None = None
+    attempt_timeout: timedelta | None = None
+    lease_duration: timedelta | None = None
+    priority: int | None = None
+    overlap_policy: OverlapPolicy = OverlapPolicy.DEFAULT
+    misfire_policy: MisfirePolicy = MisfirePolicy.DEFAULT
+    misfire_grace: timedelta | None = None
+    catchup_limit: int = 0
+    labels: Mapping[str, str] = field(default_factory=dict)
+    jitter: timedelta | None = None
+    must_succeed_within: timedelta | None = None
+    last_success_time: datetime | None = None
+    alert: JobAlert | None = None
+    max_runs: int = 0
+    start_deadline: timedelta | None = None
+    max_concurrent_runs: int = 0
+    concurrency_key: str = ""
+    max_concurrent_per_key: int = 0
+    exclusions: Sequence[str] = ()
+    on_excluded: OnExcluded = OnExcluded.DEFAULT
+    exclusion_note: str = ""
+    notify: Notify | None = None
+    dropped_event_count: int = 0
+    last_dropped_event_time: datetime | None = None
+    dead_letter_count: int = 0
+    waits_for: str = ""
+    stalls: tuple[Stall, ...] = field(default=(), compare=False)
+    uid: int = 0
+    etag: int = 0
+    paused: bool = False
+    pause_note: str = ""
+    next_fire_time: datetime | None = None
+    create_time: datetime | None = None
+    update_time: datetime | None = None
+    mark_time: datetime | None = None
+    active_run_count: int = 0
+    finished: bool = False
+    occurrence_run_count: int = 0
+    description: str = ""
+    keep_runs: int = 0
+    last_run: str = ""
+    last_run_state: RunState | None = None
+    last_run_time: datetime | None = None
+    payload_hidden: bool = False
+    uncounted_drains: int = 0
+    finish_within: timedelta | None = None
+    pause_after_failures: int = 0
+    start_paused: bool = False
+    held: bool = False
+    resume_time: datetime | None = None
+    held_run_count: int = 0
+    catchup_count: int = 0
+    needs: Sequence[Need | str] = ()
+    needs_timeout: timedelta | None = None
+    params: Sequence[Param] = ()
+    parts: int | Sequence[str] = 0
+    each_host: bool | Mapping[str, str] = False
+    max_parallel: int = 0
+    tolerate: int = 0
+    host_wait: timedelta | None = None
+
+    def __post_init__(self) -> None:
+        # Policies may be written as plain text; a name that there is none of is a ValueError.
+        object.__setattr__(self, "overlap_policy", OverlapPolicy(self.overlap_policy))
+        object.__setattr__(self, "misfire_policy", MisfirePolicy(self.misfire_policy))
+        object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))
+        after = tuple(After(each) if isinstance(each, str) else each for each in items(self.after))
+        object.__setattr__(self, "after", after)
+        if not isinstance(self.parts, int):
+            object.__setattr__(self, "parts", tuple(items(self.parts)))
+        if self.each_host == {}:
+            object.__setattr__(self, "each_host", True)
+        if self.needs != ():
+            given = (self.needs,) if isinstance(self.needs, Need) else items(self.needs)
+            needs = tuple(each if isinstance(each, Need) else Need(each) for each in given)
+            object.__setattr__(self, "needs", needs)
+        if self.params != ():
+            if not all(isinstance(each, Param) for each in self.params):
+                raise TypeError(f"params: got {self.params!r}, expected a list of Param")
+            object.__setattr__(self, "params", tuple(self.params))
+
+    @staticmethod
+    def json(**arguments: Any) -> bytes:
+        """Encodes a handler's keyword arguments as a payload.
+
+        Dates, times, `Decimal`, `UUID`, enums, sets, dataclasses and pydantic models take their
+        usual JSON form.
+
+        Raises:
+            TypeError: A value cannot be encoded as JSON.
+            ValueError: A number is NaN or infinite.
+
+        Example:
+            >>> Job.json(region="eu")
+            b'{"region": "eu"}'
+        """
+        return _values.encode(arguments)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Applied:
+    """The result of `Client.apply_job` or `Client.update_job`.
+
+    Attributes:
+        job: The stored job.
+        created: The job did not exist before.
+        changed: False if the stored definition was identical.
+        differences: The old and new value of each field that changed. Only `update_job` sets it.
+    """
+
+    job: Job
+    created: bool
+    changed: bool
+    differences: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)

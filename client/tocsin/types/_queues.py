@@ -1,0 +1,58 @@
+"""Queues and their limits."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from tocsin.types._enums import (
+    QueueKind,
+)
+
+
+@dataclass(frozen=True)
+class RateLimit:
+    """Limits how fast runs are dispatched.
+
+    Attributes:
+        runs: The average number of runs per interval.
+        interval: None means 1 second.
+        burst: The most runs dispatched at once after an idle period. 0 means 1.
+    """
+
+    runs: int
+    interval: timedelta | None = None
+    burst: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Queue:
+    """The limits and load of a queue or namespace.
+
+    Attributes:
+        name: The name of the queue or namespace.
+        kind: Which of the two it is.
+        max_concurrent_runs: The most runs that can be leased at once. 0 means no limit.
+        rate_limit: How fast runs are dispatched. None means no limit.
+        etag: The log index of its last change, or 0 if nothing is stored. If not 0, `set_queue`
+            fails when the queue has changed.
+        paused, pause_note, resume_time: Output only. Set by `pause_queue`.
+        held_run_count: Output only. The number of leased runs.
+        waiting_run_count: Output only. The number of runs that are waiting, for any reason.
+        worker_count: Output only. The number of connected workers that serve it. 0 for a namespace.
+    """
+
+    name: str
+    kind: QueueKind = QueueKind.QUEUE
+    max_concurrent_runs: int = 0
+    rate_limit: RateLimit | None = None
+    etag: int = 0
+    paused: bool = False
+    pause_note: str = ""
+    held_run_count: int = 0
+    waiting_run_count: int = 0
+    worker_count: int = 0
+    resume_time: datetime | None = None
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "kind", QueueKind(self.kind))

@@ -1,0 +1,269 @@
+"""Runs and their attempts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any
+
+from tocsin.types._enums import (
+    AttemptOutcome,
+    RunCause,
+    RunState,
+)
+from tocsin.types._jobs import Event
+
+
+@dataclass(frozen=True, kw_only=True)
+class AttemptError:
+    """Why an attempt failed.
+
+    Attributes:
+        kind: The kind of error, such as an exception's class name or `exit-code-1`.
+        message: A description. If it exceeds 4 KiB, only its start and end are kept.
+    """
+
+    kind: str
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.kind}: {self.message}" if self.kind else self.message
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProcessExit:
+    """How the process of an attempt ended.
+
+    Attributes:
+        exit_code: 0 to 255, or -1 if a signal ended the process.
+        signal: The signal that ended it, or 0.
+        cpu_duration: User and system time, including descendants that have ended.
+        peak_memory_bytes: The peak resident memory of the largest process.
+        left_running: Descendants that were still running at the end, as `PID name`.
+        killed: Descendants that the worker stopped, in the same form.
+    """
+
+    exit_code: int
+    signal: int = 0
+    cpu_duration: timedelta = timedelta(0)
+    peak_memory_bytes: int = 0
+    left_running: tuple[str, ...] = ()
+    killed: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class AttemptDetails:
+    """What a worker observed of an attempt. A successful command has this in its result instead.
+
+    Attributes:
+        output: About 16 KiB of the standard output and error of an unsuccessful attempt.
+        output_truncated_bytes: The number of bytes cut from the middle of `output`.
+        traceback: The traceback of the exception that the handler raised.
+        process: None if the attempt had no process of its own.
+    """
+
+    output: str = ""
+    output_truncated_bytes: int = 0
+    traceback: str = ""
+    process: ProcessExit | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Attempt:
+    """One try of a run, by one worker, under one lease.
+
+    Attributes:
+        number: Counts from 1. A number is reused after a release.
+        worker_id: The worker that held the lease.
+        fencing_token: The log index of the entry that granted the lease.
+        start_time: When the lease was granted.
+        end_time: When the attempt ended. None until then.
+        outcome: How the attempt ended.
+        error: The error of a failed attempt.
+        output_dropped: Its output was dropped to stay within `limits.total_outputs`.
+        details: Its output, traceback and process exit, if the worker reported any.
+    """
+
+    number: int
+    worker_id: str
+    fencing_token: int
+    start_time: datetime | None
+    end_time: datetime | None
+    outcome: AttemptOutcome
+    error: AttemptError | None
+    output_dropped: bool = False
+    details: AttemptDetails | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Part:
+    """One child's place among the children of its parent.
+
+    Attributes:
+        name: The name of the part or host. For numbered parts, the index.
+        index: From 0.
+        count: The number of children.
+    """
+
+    name: str
+    index: int
+    count: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Children:
+    """How a parent's children have ended so far.
+
+    Attributes:
+        count: The number of children. 0 for an `each_host` run that has not started.
+        succeeded_count: Those that have succeeded, also before a retry.
+        failed_count: Those that have failed.
+        cancelled_count: Those that were cancelled, or skipped by the overlap policy.
+    """
+
+    count: int
+    succeeded_count: int
+    failed_count: int
+    cancelled_count: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Run:
+    """One execution of a job, made of one or more attempts.
+
+    Attributes:
+        name: `namespace/job/run`.
+        idempotency_key: The same for all attempts, and never reused.
+        state: The state when the run was read.
+        state_reason: Why it failed, was cancelled or is still waiting.
+        cause: Why it was created.
+        nominal_time: The instant that the schedule names. None for a triggered run. A run that
+            `Job.after` started has the nominal time and the covered times of its upstream run.
+        due_time: The nominal time plus jitter, or the time that the trigger asked for.
+        attempts: Oldest first. Only the newest 20 finished attempts are kept.
+        progress: The handler's last reported progress, 0 to 1.
+        result: What the handler returned. See `result_json`.
+        covers_from_time: The first nominal time that it covers.
+        covers_to_time: The last nominal time that it covers.
+        covers_count: The number of nominal times that it covers. Exact up to 1,000, and a lower
+            bound above that.
+        next_attempt_time: In RETRY_WAIT, the earliest time of the next attempt.
+        cancel_requested: It will end as CANCELLED unless its attempt succeeds.
+        job_version: The etag that the job had when the run took its definition. Pausing and
+            resuming also change the etag, so several versions can have the same definition.
+        handler: The name of the code that a worker runs.
+        queue: The run's queue.
+        create_time: When it was created.
+        end_time: When it reached a final state. None until then.
+        revision: The log index of the last entry that changed it.
+        attempt_count: The number of attempts used so far.
+        max_attempts: Its attempt limit: the job's, plus one for each uncounted drain so far.
+        awaits_needs: It is pending because it waits for `Job.needs`.
+        parent: For a child, the name of its parent; otherwise empty.
+        part: For a child, which one it is.
+        host: For a child of an `each_host` job, its host.
+        children: For a parent, how its children have ended so far. List them with the filter
+            `parent=NAME`.
+        uncounted_drains_left: How many more attempts a drain may stop without counting.
+        refused_report_count: The number of worker reports that arrived after their lease had ended.
+        upstream: The run that started it through `Job.after`, or empty.
+        event: The event that it delivers, if its job is a subscription.
+        checkpoint_size: The size in bytes of the checkpoint saved for the next attempt.
+        hand_retry_count: The number of times that `retry_runs` has restarted it.
+        start_deadline_time: It is cancelled if it has not started by this time. None once it has
+            started, or if there is no deadline.
+        output_dropped: Its result or last error message was dropped to stay within
+            `limits.total_outputs`.
+        params: The final values of its job's parameters, as text. Empty for a viewer.
+        payload: What its handler receives. Only `get_run` sets it, and not for a viewer.
+    """
+
+    name: str
+    idempotency_key: str
+    state: RunState
+    state_reason: str
+    cause: RunCause
+    nominal_time: datetime | None
+    due_time: datetime | None
+    attempts: Sequence[Attempt]
+    progress: float
+    result: bytes
+    covers_from_time: datetime | None
+    covers_to_time: datetime | None
+    covers_count: int
+    next_attempt_time: datetime | None
+    cancel_requested: bool
+    job_version: int
+    handler: str
+    queue: str
+    create_time: datetime | None
+    end_time: datetime | None
+    revision: int
+    attempt_count: int
+    max_attempts: int
+    refused_report_count: int
+    upstream: str = ""
+    event: Event | None = None
+    checkpoint_size: int = 0
+    hand_retry_count: int = 0
+    start_deadline_time: datetime | None = None
+    output_dropped: bool = False
+    uncounted_drains_left: int = 0
+    awaits_needs: bool = False
+    params: Mapping[str, str] = field(default_factory=dict, hash=False)
+    payload: bytes = field(default=b"", compare=False)
+    parent: str = ""
+    part: Part | None = None
+    host: str = ""
+    children: Children | None = None
+
+    @property
+    def job(self) -> str:
+        """The job's name, `namespace/job`."""
+        return self.name.rpartition("/")[0]
+
+    @property
+    def result_json(self) -> Any:
+        """The result decoded from JSON, or None if there is no result.
+
+        Raises:
+            ValueError: The result is not JSON.
+        """
+        return json.loads(self.result) if self.result else None
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunChanges:
+    """One batch of changes from `Client.watch_runs`.
+
+    Attributes:
+        revision: Pass this as `from_revision` to resume the watch without missing a change.
+        runs: The current state of each changed run.
+        caught_up: Every run that existed when the watch started has been sent.
+        leaderless: The watched node knows of no leader, so no run can change. This is reported
+            once, and holds until the next batch.
+    """
+
+    revision: int
+    runs: Sequence[Run]
+    caught_up: bool
+    leaderless: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExportPage:
+    """Finished runs in the order in which they ended.
+
+    Attributes:
+        runs: Oldest end first. May be empty.
+        cursor: Resumes the export after these runs. Save it once they are stored.
+        caught_up: No further run had ended yet.
+        gap: Runs since the previous cursor may have been evicted before they were exported.
+    """
+
+    runs: Sequence[Run]
+    cursor: str
+    caught_up: bool
+    gap: bool
