@@ -12,7 +12,7 @@ from typing import Any
 from tocsin import _values
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
-from tocsin._parameters import Parameters
+from tocsin._signature import Parameters
 from tocsin._specs import job_params
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS

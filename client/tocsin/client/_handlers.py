@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict, cast
 
 from tocsin import _values
-from tocsin._parameters import Parameters, misfit
+from tocsin._signature import Parameters, misfit
 from tocsin.calendar import OnExcluded
 from tocsin.errors import NotAHandler
 from tocsin.params import Param

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
-from tocsin._parameters import Parameters
+from tocsin._signature import Parameters
 from tocsin.client import AsyncClient, Client, Endpoints
 from tocsin.client._handlers import DEFAULT_QUEUE, declare
 from tocsin.client._portal import BorrowedPortal

@@ -20,8 +20,8 @@ from typing import Any
 
 from tocsin import _convert, _values
 from tocsin._convert.run import wire_details
-from tocsin._parameters import misfit
 from tocsin._platform.clock import boottime
+from tocsin._signature import misfit
 from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, partly
 from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut

@@ -13,7 +13,7 @@ from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
-from tocsin._parameters import Parameters
+from tocsin._signature import Parameters
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
