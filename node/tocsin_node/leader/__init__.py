@@ -1,10 +1,10 @@
-"""What runs on the leader only: it decides and proposes, and never changes state itself.
+"""The loops that run only on the leader. They propose commands and never change state directly.
 
-    leases      how long each lease has left, renewals, expiries, rounds that confirm leadership
-    dispatcher  sessions of workers, their credit, which run goes to whom
-    ticker      which jobs are due
+- leases: tracks lease deadlines and renewals, and confirms leadership
+- dispatch: tracks worker sessions and their credit, and assigns runs
+- ticker: fires due jobs
 
-Each has `start(term)`, called once the node serves as leader, and `stop()`, called when it does no
-longer. Start leases first and the ticker last, stop in reverse: a grant needs its lease watched.
-What they remember is only the leader's memory; a new leader starts from the state alone.
+`start(term)` is called when the node becomes leader, and `stop()` when it steps down. Leases start
+first, because every grant needs its lease tracked, and the ticker starts last. They stop in reverse
+order. Their memory is not replicated: a new leader rebuilds it from the state.
 """

@@ -1,7 +1,7 @@
-"""Carries backfills through, on the leader alone: makes their runs as earlier ones end.
+"""The leader loop that creates the runs of backfills as their earlier runs finish.
 
-What is left to do follows from the state, so the next leader goes on with it. A backfill of which
-no more runs may be made waits for one of them to end, and holds up nothing else.
+Progress is in the replicated state, so a new leader continues it. A backfill at its concurrency
+limit waits for one of its runs to finish, and blocks nothing else.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 _OWN = RequestKey("", b"")
-# Something came in between: the next look tells.
+# Expected rejections: the state changed after the step was planned. The next pass plans it again.
 _MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND, Reason.BLOCKED, Reason.QUOTA_EXCEEDED})
 
 log = logging.getLogger(__name__)
 
 
 class Backfills(LeaderLoop):
-    """The backfills of one replica while its node leads."""
+    """Advances the active backfills while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("backfills")
@@ -36,12 +36,12 @@ class Backfills(LeaderLoop):
         replica.subscribe(self._on_changes)
 
     def _on_changes(self, changes: Changes) -> None:
-        # Also a run that ended, or a job that was deleted.
+        # Any entry may make room for a backfill, for example by ending a run or deleting a job.
         if self._loop is not None and self._replica.state.wide_active:
             self._wake.set()
 
     async def _pass(self) -> None:
-        """One piece of each backfill that has room for it, or sleeps until something changes."""
+        """Takes one step of each backfill that has room, or sleeps until the state changes."""
         took, time_slice = False, TimeSlice(self._replica.clock)
         for change in list(self._replica.state.wide_active.values()):
             if change.kind is not WideKind.BACKFILL:
@@ -63,7 +63,7 @@ class Backfills(LeaderLoop):
         await asyncio.sleep(RETRY_MS / 1_000)
 
     def _next(self, change: BulkOperation) -> Command | None:
-        """The next step of a backfill; None: it waits for runs to end."""
+        """The next command of a backfill, or None if it must wait for runs to finish."""
         state, order = self._replica.state, Order.read(change.subject)
         if change.id not in state.wide_active:
             return None

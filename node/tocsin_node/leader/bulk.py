@@ -1,12 +1,11 @@
-"""Carries wide changes through, a bounded piece at a time, on the leader alone.
+"""The leader loop that performs bulk operations (wide changes) in bounded pieces.
 
-Owns the walk: which names a change is about, and when it is over. What a step does its command
-says, and the state machine checks it (core/rules/bulk.py, which tells how to add a kind of change).
-A new leader goes on from the cursor in the state; a step that was taken already changes nothing.
+It chooses the jobs that an operation affects and decides when it has finished. The state machine
+checks each step; core/rules/bulk.py also explains how to add a kind of operation. A new leader
+continues from the cursor in the state, and repeating a step has no effect.
 
-A piece is proposed when the one before it has been applied, so that a change of many jobs leaves
-room for everything else. Jobs that come due before the walk reaches them are replanned by the
-ticker.
+Each piece is proposed after the previous one has been applied, so a large operation does not starve
+other work. The ticker replans jobs that come due before the walk reaches them.
 """
 
 from __future__ import annotations
@@ -27,21 +26,21 @@ from tocsin_node.planning import planner
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-PIECE_MAX = 200  # names that one piece deals with: applying it is one step of the event loop
-PIECE_DECISIONS_MAX = 1_000  # occurrences that the steps of one piece settle, but for the last step
-SCAN_NAMES = 5_000  # looked at between two turns of the event loop
+PIECE_MAX = 200  # jobs per piece; applying a piece is one step of the event loop
+PIECE_DECISIONS_MAX = 1_000  # a piece ends once its steps decide this many occurrences
+SCAN_NAMES = 5_000  # names sorted between two yields to the event loop
 
 log = logging.getLogger(__name__)
 
 
 class Walk:
-    """What one kind of change is about.
+    """Defines one kind of bulk operation.
 
     Args:
-        names: all names that a change may be about, in any order; asked once by each leader, so
-            what is added later must be as the change wants it already.
-        step: the next command about one name at an instant; None: it is dealt with.
-        weight: how much of a piece a command takes, in decided occurrences.
+        names: returns every name that the operation may affect, in any order. Each leader calls it
+            once, so jobs created later must not need the operation.
+        step: returns the next command for a name at a given time, or None if the name is done.
+        weight: the cost of a command, in decided occurrences.
     """
 
     def __init__(
@@ -56,11 +55,11 @@ class Walk:
 
 
 class Wide(LeaderLoop):
-    """The wide changes of one replica while its node leads, the oldest first.
+    """Performs the active bulk operations, oldest first, while this node leads.
 
     Args:
-        may_plan_zones: whether this node's time zone database is as new as the cluster's; one that
-            is not plans nothing.
+        may_plan_zones: whether this node's tzdata is at least as new as the cluster's. If not, the
+            loop plans nothing.
     """
 
     def __init__(
@@ -69,13 +68,13 @@ class Wide(LeaderLoop):
         super().__init__("wide changes")
         self._replica = replica
         self._may_plan_zones = may_plan_zones
-        self._walked = 0  # id of the change whose names are being walked through
+        self._walked = 0  # id of the operation that `_names` belongs to
         self._names: Iterator[str] = iter(())
-        self._cursor = ""  # all up to here are dealt with, and the log does not say so yet
+        self._cursor = ""  # last finished name, if it is not in the Raft log yet
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
-        """Goes on with what the state says is not over."""
+        """Makes the first pass reload the names from the cursor in the state."""
         self._walked = 0
 
     async def _clean_up(self) -> None:
@@ -86,7 +85,7 @@ class Wide(LeaderLoop):
             self._wake.set()
 
     async def _pass(self) -> None:
-        """One piece of the oldest change, or sleeps until there is one."""
+        """Performs one piece of the oldest operation, or sleeps until there is one."""
         active = self._replica.state.wide_active.values()
         change = next((each for each in active if each.kind in WALKS), None)
         if change is None:
@@ -98,7 +97,7 @@ class Wide(LeaderLoop):
         try:
             await self._piece(change)
         except BaseException:
-            self._walked = 0  # what was taken is looked at again
+            self._walked = 0  # reload the names, so that this piece is retried
             raise
 
     async def _piece(self, change: BulkOperation) -> None:
@@ -108,17 +107,17 @@ class Wide(LeaderLoop):
             log.info("wide change %d (%s %s) finished", change.id, change.kind, change.subject)
             return
         await self._deal_with(change, names)
-        self._cursor = names[-1]  # goes into the log with the next piece
+        self._cursor = names[-1]  # logged together with the next piece
 
     async def _next_names(self, change: BulkOperation) -> list[str]:
-        """The first names after those that were taken last, in order."""
+        """The names of the next piece, in sorted order."""
         if self._walked != change.id:
             self._names, self._cursor = await self._in_order(change), ""
             self._walked = change.id
         return list(islice(self._names, PIECE_MAX))
 
     async def _in_order(self, change: BulkOperation) -> Iterator[str]:
-        """The names after the cursor, put in order a bounded number at a time."""
+        """The names after the cursor, sorted in chunks so as not to block the event loop."""
         names = list(WALKS[change.kind].names(self._replica.state, change))
         sorted_parts = []
         async for part in TimeSlice(self._replica.clock).parts(names, SCAN_NAMES):
@@ -126,7 +125,7 @@ class Wide(LeaderLoop):
         return heapq.merge(*sorted_parts)
 
     async def _deal_with(self, change: BulkOperation, names: list[str]) -> None:
-        """Takes steps until none of the names needs another one."""
+        """Proposes steps until all the names are done."""
         left: list[str] = names
         while left:
             batch, left = await self._plan(change, left)
@@ -143,7 +142,7 @@ class Wide(LeaderLoop):
     async def _plan(
         self, change: BulkOperation, names: list[str]
     ) -> tuple[dict[str, Command], list[str]]:
-        """The next step for each of the first names, and the names that are left for later."""
+        """Plans one batch. Returns the next command by name, and the names that did not fit."""
         walk, clock = WALKS[change.kind], self._replica.clock
         batch: dict[str, Command] = {}
         weight = 0
@@ -160,7 +159,7 @@ class Wide(LeaderLoop):
         return batch, list(islice(waiting, None))
 
     def _step(self, walk: Walk, change: BulkOperation, name: str) -> Command | None:
-        """The next step for one name; what cannot be planned must not keep the others waiting."""
+        """The next command for one name. A job that cannot be planned is skipped with an alert."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         try:
             return walk.step(state, change, name, now_ms)
@@ -171,7 +170,7 @@ class Wide(LeaderLoop):
             return None
 
     def _refused(self, change: BulkOperation, results: Iterable[object]) -> bool:
-        """Whether a step was refused that should not have been."""
+        """Logs unexpected rejections, and returns whether there were any."""
         found = [
             result
             for result in results
@@ -182,7 +181,7 @@ class Wide(LeaderLoop):
         return bool(found)
 
 
-# The job was changed, deleted or reached by somebody else: the next look tells.
+# Expected rejections: the job was edited, deleted or replanned meanwhile. It is checked again.
 _MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_NOT_FOUND})
 
 
@@ -191,7 +190,7 @@ def _calendar_jobs(state: State, change: BulkOperation) -> Iterable[str]:
 
 
 def _replan(state: State, change: BulkOperation, name: str, now_ms: int) -> Command | None:
-    """The next step for a job that this change, or an older one, is still to reach."""
+    """The next command for a job that this operation, or an older one, has yet to replan."""
     job = state.job(name)
     held_by = None if job is None else bulk.holding(state, job)
     if job is None or held_by is None or held_by.id > change.id:

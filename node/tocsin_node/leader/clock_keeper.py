@@ -1,8 +1,8 @@
-"""Writes into the log where cluster time comes from, and says in the node's log what is wrong.
+"""Records changes of the source of cluster time in the Raft log, and logs fitness alarms.
 
-Owns the moments when a leader's base changes after its term's first entry: a majority agrees at
-last, or is followed forward, or an operator trusts one node. Refuses to keep time itself
-(cluster_time.py) and to judge (fitness.py).
+The source can change after a term's first entry: a majority of clocks comes to agree, time is set
+forward to follow the majority, or an operator trusts one node. cluster_time.py keeps the time, and
+fitness.py decides what is an alarm.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
 LOOK_MS = 1_000
-# A measurement can be missing for a moment; what lasts for so many looks is told.
+# A clock measurement can be missing briefly, so an alarm is logged only after this many passes.
 LOOKS_BEFORE_ALARM = 3
 
 log = logging.getLogger(__name__)
 
 
 class ClockKeeper(LeaderLoop):
-    """Watches the clock of one replica while its node leads."""
+    """Watches the cluster clock while this node leads."""
 
     def __init__(self, replica: Replica, standing: NodeFitness) -> None:
         super().__init__("clock keeper")
         self._replica = replica
         self._standing = standing
-        self._logged = ("", "", 0)  # what the log of this term says: source, node, set forward
-        self._seen: dict[str, int] = {}  # alarms, and at how many looks in a row
+        self._logged = ("", "", 0)  # last logged source, trusted node and total step (ms)
+        self._seen: dict[str, int] = {}  # consecutive passes in which each alarm was active
 
     def _on_start(self) -> None:
         base, clock = self._replica.state.base, self._replica.clock
@@ -39,7 +39,7 @@ class ClockKeeper(LeaderLoop):
 
     async def _pass(self) -> None:
         clock = self._replica.clock
-        clock.now_ms()  # a base may have been found since
+        clock.now_ms()  # reading the clock updates its source
         now = (str(clock.source), clock.trusted_node, clock.stepped_ms)
         base = self._replica.state.base
         if base is not None and (*now[:2], self._logged[2]) == (base.source, base.node_id, now[2]):

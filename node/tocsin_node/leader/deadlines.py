@@ -1,8 +1,7 @@
-"""Ends runs that did not start by their deadline, on the leader alone.
+"""The leader loop that ends runs that did not start by their start deadline.
 
-Owns when a run is looked at. Refuses to judge: core/rules/lease.py knows the deadline, and the
-state machine refuses to end a run that was granted in the meantime. What is waited for is kept in
-memory and found again from the state by the next leader.
+This module only keeps the timers. core/rules/lease.py defines the deadline, and the state machine
+refuses to end a run that was granted meanwhile. A new leader rebuilds the timers from the state.
 """
 
 from __future__ import annotations
@@ -22,25 +21,25 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 1_000
 
-# The run was granted, ended, or came to cover a further occurrence: all is well.
+# Expected rejections: the run was granted, has ended, or now covers a later occurrence.
 _MOVED = frozenset({Reason.RUN_NOT_FOUND, Reason.NOT_READY, Reason.NOT_DUE}) | HALTED
 
 log = logging.getLogger(__name__)
 
 
 class Deadlines(LeaderLoop):
-    """The start deadlines of one replica's runs while its node leads."""
+    """Tracks the start deadlines of waiting runs while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("deadlines")
         self._replica = replica
         self._due: list[tuple[int, str]] = []  # heap; may hold runs that have started
-        self._inherited: Iterator[str] | None = None  # waiting since before this leader
-        self._ending: set[str] = set()  # runs whose end is on its way; asked, never walked through
+        self._inherited: Iterator[str] | None = None  # waiting runs from earlier terms
+        self._ending: set[str] = set()  # runs with a `Lapse` in flight; never iterated
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
-        """Begins with the runs that wait in the state."""
+        """Resets the timers. The first pass loads the waiting runs from the state."""
         self._due.clear()
         self._ending.clear()
         self._inherited = iter(list(self._replica.state.waiting))
@@ -69,7 +68,7 @@ class Deadlines(LeaderLoop):
                 self._due = sorted((ms, run) for run, ms in latest.items())
 
     async def _pass(self) -> None:
-        """Proposes the end of what is overdue, or sleeps until something may be."""
+        """Proposes to end the overdue runs, or sleeps until the next deadline."""
         time_slice = TimeSlice(self._replica.clock)
         if self._inherited is not None:
             await time_slice.run(map(self._watch, self._inherited))

@@ -18,7 +18,7 @@ from tocsin_node.core.model import SECOND_MS, Job
 from tocsin_node.runtime.gathering import GATHER_MS
 
 PRIORITIES = 10
-WAVE_TURN = 50  # jobs
+WAVE_TURN = 50  # jobs in one turn of a wave
 # Jittered jobs fire together at multiples of GATHER_MS in a second that has more than GATHER_ABOVE.
 GATHER_ABOVE = 200
 
@@ -79,7 +79,7 @@ class FiringOrder:
         self._priority_of = priority_of
         self._waves: dict[int, _Wave] = {}  # by second; none is empty
         self._future: list[int] = []  # heap of the seconds whose waves have not begun
-        self._rotation: deque[int] = deque()  # the seconds of the others
+        self._rotation: deque[int] = deque()  # seconds whose waves have begun
         self._turn_left = WAVE_TURN
         self._jittered: list[tuple[int, str, str, int]] = []  # heap; they join a wave when due
         self._jittered_counts: dict[int, int] = {}  # by second, including those that have left

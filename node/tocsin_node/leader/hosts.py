@@ -49,7 +49,7 @@ class Hosts(LeaderLoop):
         super().__init__("hosts")
         self._replica, self._sessions = replica, sessions
         self._unseen: dict[tuple[str, str], int] = {}  # since when they have had no session
-        self._begun_ms = 0  # of the first pass of this term
+        self._begun_ms = 0  # time of this term's first pass
         self.next_ms: int | None = None
         sessions.on_hosts = self._wake.set
         replica.subscribe(self._on_changes)
@@ -131,7 +131,7 @@ class Hosts(LeaderLoop):
             for run, end in self._ends(key[1], lane):
                 ends[run.name.rpartition("@")[0], end].append(run.name)
                 count += 1
-                break  # it changes the others
+                break  # ending these changes the other children's fate
             if count >= BATCH_MAX:
                 break
             await time_slice.pause_if_expired()

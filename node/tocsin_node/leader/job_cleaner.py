@@ -1,8 +1,8 @@
-"""Cancels what a deleted job has left behind, on the leader alone.
+"""The leader loop that cancels the remaining runs of deleted jobs.
 
-The entry that deletes a job cancels only so many runs; the others no longer start, and are ended
-here in slices. A long history is then removed in slices too, by commands that name no runs. What is
-left to do follows from the state, so the next leader goes on with it.
+The entry that deletes a job cancels a bounded number of runs. The rest can no longer start, and
+this loop cancels them in batches. It then removes a long history in batches too, with commands that
+list no runs. Progress is in the replicated state, so a new leader continues it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class JobCleaner(LeaderLoop):
-    """The deleted jobs of one replica while its node leads."""
+    """Cleans up after deleted jobs while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("job cleaner")
@@ -38,7 +38,7 @@ class JobCleaner(LeaderLoop):
             self._wake.set()
 
     async def _pass(self) -> None:
-        """Cancels one slice of each deleted job, or sleeps until one is deleted."""
+        """Cancels one batch of runs of each deleted job, or sleeps until a job is deleted."""
         state = self._replica.state
         found: list[CancelDeleted] = []
         time_slice = TimeSlice(self._replica.clock)

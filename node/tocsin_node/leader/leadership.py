@@ -27,7 +27,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import essential
 
 BEGIN_RETRY_S = 0.1
-# How long a new leader that has no base for cluster time waits for others' clocks.
+# How long a new leader without a source of cluster time waits to measure its peers' clocks.
 BASE_PATIENCE_MS = 3_000
 BASE_LOOK_S = 0.02
 
@@ -58,11 +58,11 @@ class Leadership:
         self._on_serving = on_serving
         self._on_fatal = on_fatal
         self._elected_term: int | None = None
-        self._running_term: int | None = None  # of the loops
-        self._begun: list[LeaderLoop] = []  # those that were started, in order
+        self._running_term: int | None = None  # the term of the running loops
+        self._begun: list[LeaderLoop] = []  # started loops, in start order
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        # From the beginning: an election may be over before the API answers.
+        # Subscribe now, because an election can finish before the API starts.
         replica.engine.subscribe(self._on_event)
 
     @property
@@ -80,10 +80,10 @@ class Leadership:
 
     @property
     def leader_id(self) -> str | None:
-        """The leader that this node knows and is connected to, or itself while it leads.
+        """The id of the leader, if that is this node or a peer that it is connected to.
 
-        A node that has lost its leader's connection names none: it could only send callers to
-        where it cannot go itself, and if that node is dead, another one will be elected soon.
+        Returns None when the connection to the leader is lost. Callers should not be redirected to
+        a node that may be dead, in which case another leader is elected soon.
         """
         engine = self._replica.engine
         leader_id = engine.leader_id
@@ -104,7 +104,7 @@ class Leadership:
         self._task = essential(self._follow(), "following leadership", self._on_fatal)
 
     async def stop(self) -> None:
-        """Ends the loops for good."""
+        """Stops the loops permanently."""
         task, self._task = self._task, None
         if task is None:
             return
@@ -113,14 +113,14 @@ class Leadership:
         await self._end_loops()
 
     def look(self) -> None:
-        """Has the loops look at the clock, which was set: no timer of theirs says so."""
+        """Wakes every loop after the clock was set, because their timers do not notice that."""
         for loop in self._loops:
             loop.look()
 
     def _on_event(self, event: LeaderEvent) -> None:
         if event.kind == "elected":
             self._elected_term = event.term
-            # At once: loops of an older term that have not ended yet must find no other time.
+            # Switch the clock now, because loops of an older term may still be reading it.
             self._replica.clock.lead()
         elif event.kind == "deposed":
             self._elected_term = None
@@ -146,7 +146,7 @@ class Leadership:
                 await self._found_shard()
                 if any(starts_paused(each.incarnation) for each in self._begin_incarnation()):
                     await pause_queues(self._replica)
-                # In one entry: nothing of an older incarnation survives into the new term.
+                # Use one entry, so that nothing from an older incarnation enters the new term.
                 await self._replica.execute_many(
                     [*self._begin_incarnation(), self._begin_term(term)], reserved=True
                 )
@@ -154,7 +154,7 @@ class Leadership:
             except (NotLeader, EngineStopped):
                 return
             except RaftError as error:
-                # Its outcome is open, and it does no harm twice.
+                # The outcome is unknown, but repeating the entry is harmless.
                 log.warning("could not begin term %d: %s; retrying", term, error)
                 await asyncio.sleep(BEGIN_RETRY_S)
         if self._elected_term != term:
@@ -162,8 +162,7 @@ class Leadership:
         for loop in self._loops:
             self._begun.append(loop)
             loop.start(term)
-            # What one loop takes at its start must not add up with the others': heartbeats of the
-            # Raft layer are due all the time.
+            # Yield between loops, so that their startup work does not delay Raft heartbeats.
             await asyncio.sleep(0)
         if self._elected_term != term:
             await self._end_loops()
@@ -172,7 +171,7 @@ class Leadership:
         log.info("node %s serves as leader of term %d", self.node_id, term)
 
     async def _found_shard(self) -> None:
-        """Names a new shard before it serves. Home has checked that all members know the schema."""
+        """Records a new shard's identity before it serves. Home has checked the members' schema."""
         config = self._replica.config
         if config.shard_id != self._replica.state.sharding.shard_id:
             await self._replica.execute_many([UseSchema(FoundShard.schema)], reserved=True)
@@ -180,10 +179,10 @@ class Leadership:
             await self._replica.execute_many([found], reserved=True)
 
     async def _find_time(self, term: int) -> None:
-        """Gives cluster time a base; without one the term begins all the same, but nothing fires.
+        """Waits for a source of cluster time. Without one the term begins, but no job fires.
 
-        A leader that follows another one has it at once. After a start of the whole cluster the
-        others' clocks have to be measured first, which takes some round trips.
+        A leader that succeeds another has a source at once. After a restart of the whole cluster,
+        the peers' clocks must be measured first, which takes a few round trips.
         """
         clock = self._replica.clock
         until_ms = clock.elapsed_ms() + BASE_PATIENCE_MS
@@ -199,7 +198,7 @@ class Leadership:
             log.info("node %s no longer serves as leader of term %d", self.node_id, term)
 
     def _begin_incarnation(self) -> list[BeginIncarnation]:
-        """Names a new cluster, or one that was restored from a backup."""
+        """The command that starts an incarnation, if the cluster is new or was just restored."""
         before, restored = self._replica.state.incarnation, self._replica.engine.cluster_incarnation
         if restored and restored != before:
             return [BeginIncarnation(before, restored, True)]

@@ -1,24 +1,24 @@
-"""How long each lease has left, on the leader alone: renewals, expiries, and when to trust them.
+"""Tracks lease deadlines on the leader: renewal, expiry and confirmation of leadership.
 
-Owns lease time. Refuses to write renewals into the log while heartbeats come as they should. The
-end of a lease is logged, and what it means for the run is core/rules/lease.py's.
+Timely renewals stay in memory and are not written to the Raft log. The end of a lease is logged,
+and core/rules/lease.py decides what that means for the run.
 
-- Lease time is the leader's own monotonic time, of which at most half a second counts between two
-  looks at the clock, and after a longer gap nothing expires until sockets have been read: a leader
-  that was frozen must not take the workers' silence for theirs.
-- A new leader gives every lease of the state one full duration. It cannot know when a lease was
-  last renewed, and too long is safe where too short is not. But a lease that misses its heartbeats
-  has the time that it used logged, in steps; a new leader gives it only the rest. So leaders that
-  follow each other quickly cannot keep a dead worker's lease alive. Should the worker speak after
-  all, that is logged as well, before it is told so: else the next leader would cut it short.
+- Lease time is the leader's monotonic time, but at most half a second counts between two clock
+  readings. After a longer gap, nothing expires until the sockets have been read. A leader that was
+  frozen therefore does not blame its workers for the silence.
+- A new leader does not know when a lease was last renewed, so it allows a full duration: too long
+  is safe, and too short is not. When a lease misses heartbeats, its elapsed time is logged in
+  steps, and a new leader allows only the remainder. Frequent elections thus cannot keep a dead
+  worker's lease alive. If the worker renews after all, the reset is logged before the reply, or the
+  next leader would expire the lease early.
 - A worker has 2 s to acknowledge an assignment, with a credit or a heartbeat that names it.
   Otherwise the run is released without using an attempt. That is safe because a worker starts no
   handler until we confirm the lease, and a confirmed or inherited lease can only expire. While the
-  worker's frames keep arriving the acknowledgement may be unread, so the release waits, for at
-  most the lease's duration.
-- A renewal gives the full duration or nothing: what a worker was once promised must hold.
-- A lease stops being renewed a grace after its run was asked to end, or was due to be over by its
-  attempt timeout. So a worker that cannot stop its handler does not hold its job for ever.
+  worker's frames keep arriving the acknowledgement may be unread, so the release waits, for at most
+  the lease's duration.
+- A renewal grants the full duration or is refused, because the worker relies on that duration.
+- Renewals stop a grace period after a cancel request or the attempt timeout, so a worker that
+  cannot stop its handler does not block its job forever.
 """
 
 from __future__ import annotations
@@ -38,40 +38,40 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 
-UNCONFIRMED_MS = 2_000  # from the grant to a sign that the assignment has arrived
-UNREAD_MS = 400  # after a frame of a worker process, until nothing of it is taken to be unread
+UNCONFIRMED_MS = 2_000  # time that a worker has to acknowledge a grant
+UNREAD_MS = 400  # for this long after a worker's last frame, more may be waiting to be read
 RENEWAL_GRACE_MS = 30_000  # after a cancel request or the attempt timeout
-STALL_MS = 500  # most lease time that passes between two looks at the clock
-PULSE_MS = 250  # longest sleep while anything is leased, so that a stall is told from waiting
-CONFIRM_TIMEOUT_S = 2.0  # for a round that confirms leadership
-LOOKS_MAX = 1_000  # leases that are looked at in one step, and ended by one proposal
-USED_STEPS = 6  # of a lease's duration, in which the time that it used is logged
-USED_STEP_MS_MIN = 1_500  # a living worker speaks at least every second
-USED_STEP_MS_MAX = 5_000  # of a long lease: no more is lost when a leader goes
+STALL_MS = 500  # most lease time that counts between two clock readings
+PULSE_MS = 250  # longest sleep while leases exist, so that a longer gap means a freeze
+CONFIRM_TIMEOUT_S = 2.0  # for one round of leadership confirmation
+LOOKS_MAX = 1_000  # most leases checked in one step, or ended by one proposal
+USED_STEPS = 6  # a silent lease's elapsed time is logged in this many steps per duration
+USED_STEP_MS_MIN = 1_500  # a live worker sends a heartbeat at least once a second
+USED_STEP_MS_MAX = 5_000  # bounds the elapsed time that a leader change forgets
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class _Live:
-    """A lease that the state holds; instants are lease time."""
+    """An individually tracked lease. Times are in lease time."""
 
     token: int
     instance_id: str
     duration_ms: int
-    renewed_ms: int  # what it has used counts from here
+    renewed_ms: int  # last renewal; elapsed time counts from here
     deadline_ms: int
     renewable_until_ms: int
-    look_ms: int  # its one valid place in the agenda
+    look_ms: int  # time of its next check; other agenda entries for it are stale
     confirmed: bool
-    used_ms: int  # as the log says it, or may say it soon
+    used_ms: int  # elapsed time that has been logged or proposed
     cancel_seen: bool = False
-    ending: bool = False  # its end may be on its way, so no renewal counts any more
+    ending: bool = False  # its end may have been proposed, so renewals are refused
 
 
 @dataclass(slots=True)
 class _Grant:
-    """What the leases of one entry have in common; instants are lease time."""
+    """Shared tracking for the leases granted by one log entry. Times are in lease time."""
 
     confirm_until_ms: int  # also the agenda slot of its unwatched leases, so it must not change
     keep_until_ms: int  # the latest deadline of any of its unconfirmed leases
@@ -80,7 +80,7 @@ class _Grant:
 
 
 class _Agenda:
-    """Names of runs by the instant at which to look at their leases; most share theirs."""
+    """Run names grouped by when their leases must be checked. Most share a time with others."""
 
     def __init__(self) -> None:
         self._runs: dict[int, list[str]] = {}
@@ -104,7 +104,7 @@ class _Agenda:
         return self._instants[0] if self._instants else None
 
     def take(self, now_ms: int, most: int) -> tuple[int, list[str]]:
-        """Some of the runs whose instant has come, with that instant; none, if there are none."""
+        """Removes up to `most` runs of the earliest time that is due, and returns time and runs."""
         if not self._instants or self._instants[0] > now_ms:
             return now_ms, []
         at_ms = self._instants[0]
@@ -116,7 +116,7 @@ class _Agenda:
 
 
 class LeaseTime:
-    """The leader's monotonic time, as far as the node was there to see it pass."""
+    """The leader's monotonic time, leaving out periods in which the process was frozen."""
 
     def __init__(self, clock: ClusterClock) -> None:
         self._clock = clock
@@ -124,38 +124,38 @@ class LeaseTime:
         self.now_ms = 0
 
     def advance(self) -> bool:
-        """Counts the time since the last look, half a second at most; whether there was more."""
+        """Adds the time since the last reading, up to `STALL_MS`. Returns whether more passed."""
         elapsed_ms = self._clock.elapsed_ms()
         passed_ms, self._looked_ms = elapsed_ms - self._looked_ms, elapsed_ms
         self.now_ms += min(passed_ms, STALL_MS)
         return passed_ms > STALL_MS
 
     def skip(self) -> None:
-        """Goes on from here: nobody needed the time since the last look."""
+        """Discards the time since the last reading, during which no lease was tracked."""
         self._looked_ms = self._clock.elapsed_ms()
 
 
 class Leases(LeaderLoop):
-    """The live leases of one replica while its node leads."""
+    """Renews and expires leases while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("leases")
         self._replica = replica
         self._time = LeaseTime(replica.clock)
         self._calm_ms = 0  # nothing expires before this instant of lease time
-        self._live: dict[str, _Live] = {}  # by run, of leases that somebody has asked for
-        self._granted: dict[int, _Grant] = {}  # by token, until they have been looked at
-        self._heard_ms: dict[str, int] = {}  # worker processes of these, by the newest frame read
-        self._inherited: dict[str, int] = {}  # tokens by run, from before this leader
+        self._live: dict[str, _Live] = {}  # individually tracked leases, by run
+        self._granted: dict[int, _Grant] = {}  # recent grants by token, until checked
+        self._heard_ms: dict[str, int] = {}  # last frame by instance id, while grants are pending
+        self._inherited: dict[str, int] = {}  # token by run, for leases of earlier terms
         self._agenda = _Agenda()
-        self._renewed: dict[str, int] = {}  # token by run: to be logged before they are told so
-        self._renewals: asyncio.Future[None] | None = None  # logs some of them
-        self._round: asyncio.Future[None] | None = None  # confirms leadership at this moment
+        self._renewed: dict[str, int] = {}  # token by run; renewals to log before the reply
+        self._renewals: asyncio.Future[None] | None = None  # the proposal of renewals in flight
+        self._round: asyncio.Future[None] | None = None  # the leadership check in flight
         self._next_round: asyncio.Future[None] | None = None
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:
-        """Continues each lease of the state with its duration, less what was logged as used."""
+        """Gives each existing lease its duration, minus the elapsed time in the Raft log."""
         self._live.clear()
         self._granted.clear()
         self._heard_ms.clear()
@@ -163,7 +163,7 @@ class Leases(LeaderLoop):
         self._renewed.clear()
         self._time.skip()
         self._calm_ms = self._time.now_ms
-        # Watched in slices; who asks for one of them before its turn comes finds it watched.
+        # `_pass` adopts these in time slices, and `_find` adopts one earlier on demand.
         self._inherited = dict(self._replica.state.leases)
 
     async def _clean_up(self) -> None:
@@ -176,9 +176,9 @@ class Leases(LeaderLoop):
     # -- renewal -----------------------------------------------------------------------------------
 
     def _find(self, name: str) -> _Live | None:
-        """The lease of a run, watched by itself from now on.
+        """Returns a run's lease, and starts to track it individually if necessary.
 
-        Most leases end before anybody asks for them: until then their entry's deadline is theirs.
+        Most leases end before they are looked up. Until then they share their `_Grant`'s deadline.
         """
         token = self._replica.state.leases.get(name)
         if token is None:
@@ -209,17 +209,17 @@ class Leases(LeaderLoop):
         return self._watch(name, self._time.now_ms - age_ms, None)
 
     def heard(self, instance_id: str) -> None:
-        """Takes in that a frame of a worker process was read, whatever it says."""
+        """Records that a frame of any kind was read from a worker process."""
         if self._granted:
             self._advance()
             self._heard_ms[instance_id] = self._time.now_ms
 
     def received(self, token: int, instance_id: str) -> bool:
-        """Records that a worker process has all the assignments of a token.
+        """Records that a worker process has received all its assignments with this token.
 
         Returns:
-            Whether all of these leases are now confirmed, with their full duration. If one of them
-            is already watched it may be ending, and only a heartbeat gets the answer for each.
+            Whether all these leases are now confirmed, with their full duration. A lease that is
+            tracked individually may be ending, so then a heartbeat must check each one.
         """
         grant = self._granted.get(token)
         if grant is None:
@@ -232,23 +232,23 @@ class Leases(LeaderLoop):
         """Whether a lease should have ended, or be watched, by now. Changes nothing."""
         live, token = self._live.get(run), self._replica.state.leases[run]
         if not self._agenda:
-            return True  # lease time stands still then
+            return True  # lease time does not advance while the agenda is empty
         if live is not None and live.token == token:
             return self._time.now_ms > live.renewed_ms + live.duration_ms
         grant = self._granted.get(token)
         return grant is None or self._time.now_ms > grant.confirm_until_ms
 
     def renew(self, named: Iterable[tuple[str, int]], instance_id: str) -> list[bool]:
-        """Takes in that a worker process spoke for leases; also confirms their assignment.
+        """Renews the leases that a worker process reported, and confirms their assignment.
 
-        The worker may be told so only after `confirm`, begun after its words came in, and if the
-        lease still `holds` then.
+        Before replying, the caller must await `confirm`, starting after the report arrived, and
+        check that each lease still `holds`.
 
         Args:
-            named: runs with the tokens of their leases.
+            named: pairs of run name and fencing token.
 
         Returns:
-            For each whether it has its full duration from now; if not, the worker must stop.
+            For each lease, whether it has its full duration from now. If not, the worker must stop.
         """
         self._advance()
         now_ms = self._time.now_ms
@@ -275,7 +275,7 @@ class Leases(LeaderLoop):
         return answers
 
     def holds(self, run: str, token: int, instance_id: str) -> bool:
-        """Whether a lease is alive, of that worker process, and nothing may be about to end it."""
+        """Whether this worker process holds the lease, and no end of it has been proposed."""
         live = self._find(run)
         return (
             live is not None
@@ -285,10 +285,10 @@ class Leases(LeaderLoop):
         )
 
     async def confirm(self) -> None:
-        """Returns once a majority has confirmed, in a round begun after the call, that we lead.
+        """Waits until a majority confirms this node's leadership, in a round begun after the call.
 
-        And once the log knows of each renewal before the call that it must know of. Callers that
-        come while a round is under way share the next one.
+        It first logs any earlier renewals that reset a lease's elapsed time. Callers that arrive
+        during a round share the next one.
 
         Raises:
             RaftError: this node does not lead, or no majority answered in time.
@@ -321,10 +321,10 @@ class Leases(LeaderLoop):
         self._round = self._begin_round()
         self._round.add_done_callback(lambda done: _pass_on(done, waiting))
 
-    # -- silence -----------------------------------------------------------------------------------
+    # -- logging elapsed time ----------------------------------------------------------------------
 
     async def _log_renewals(self) -> None:
-        """Waits for what is being logged, which may hold the caller's, then for what is left."""
+        """Waits for the proposal in flight, which may have the caller's renewals, then the rest."""
         for _ in range(2):
             if self._renewals is None:
                 if not self._renewed:
@@ -341,7 +341,7 @@ class Leases(LeaderLoop):
     async def _propose_renewals(self) -> None:
         batch, self._renewed = self._renewed, {}
         try:
-            # A lease that has ended meanwhile is refused, and held no more.
+            # Rejections are ignored: they mean that the lease has ended, which `holds` reports.
             await self._replica.execute_many(
                 [LeaseUsed(run, token, 0) for run, token in batch.items()], reserved=True
             )
@@ -359,23 +359,23 @@ class Leases(LeaderLoop):
                 error,
             )
 
-    # -- ends --------------------------------------------------------------------------------------
+    # -- ending leases -----------------------------------------------------------------------------
 
     def seal(self, ends: Sequence[Complete | Expire | Release]) -> None:
-        """Refuses renewals of leases that are about to be ended, from now on."""
+        """Refuses further renewals of leases that are about to be ended."""
         for command in ends:
             live = self._find(command.run)
             if live is not None and live.token == command.token:
                 live.ending = True
 
     async def end(self, ends: Sequence[Complete | Expire | Release]) -> list[Result]:
-        """Ends leases through the log; none of them is renewed from now on.
+        """Proposes the end of leases, and refuses further renewals of them.
 
-        Repeats itself while an outcome is open; the token makes a repeat harmless, which answers
-        FENCED if the first try had counted.
+        Retries while the outcome is unknown. The token makes that safe: if the first try was
+        applied, the retry returns FENCED.
 
         Raises:
-            RaftError: this node does not lead any more.
+            RaftError: this node no longer leads.
         """
         self.seal(ends)
         while True:
@@ -388,7 +388,7 @@ class Leases(LeaderLoop):
                 await asyncio.sleep(RETRY_MS / 1_000)
 
     def end_soon(self, ends: Sequence[Expire | Release]) -> None:
-        """As `end`, for who does not wait for it."""
+        """Runs `end` in the background."""
         for at in range(0, len(ends), LOOKS_MAX):
             self._tasks.spawn(self._end_logged(ends[at : at + LOOKS_MAX]), "ending leases")
 
@@ -400,16 +400,16 @@ class Leases(LeaderLoop):
         for command, result in zip(ends, results, strict=True):
             live = self._live.get(command.run)
             if isinstance(result, Rejected) and live is not None and live.token == command.token:
-                # Nothing but its end takes a lease out of the state, and its end was refused.
+                # The lease is still in the state, and nothing else will remove it.
                 log.error("the lease of %s cannot be ended: %s", command.run, result.message)
 
     async def _pass(self) -> None:
-        """Ends what is overdue, then sleeps until the next look or pulse."""
+        """Ends overdue leases, or sleeps until the next check, for at most `PULSE_MS`."""
         self._advance()
         time_slice = TimeSlice(self._replica.clock)
         if self._inherited:
             await time_slice.run(map(self._find, list(self._inherited)))
-            self._inherited.clear()  # the rest had ended
+            self._inherited.clear()  # any that remain have already ended
             return
         if self._time.now_ms >= self._calm_ms:
             at_ms, names = self._agenda.take(self._time.now_ms, LOOKS_MAX)
@@ -420,14 +420,14 @@ class Leases(LeaderLoop):
         await self._wake.wait(self._sleep_ms())
 
     def _look_at(self, at_ms: int, names: Sequence[str]) -> None:
-        """Ends the leases that are overdue, and logs what others have used that are silent."""
+        """Ends overdue leases, and logs the elapsed time of those that missed heartbeats."""
         ends: list[Expire | Release] = []
         silent: list[LeaseUsed] = []
-        # Most have ended by now.
+        # Most of these leases have already ended.
         for name in filter(self._replica.state.leases.__contains__, names):
             live = self._find(name)
             if live is None or live.look_ms != at_ms or live.ending:
-                continue  # it has ended, or has another place
+                continue  # the lease has ended, or this agenda entry is stale
             if (end := self._overdue(name, live)) is not None:
                 ends.append(end)
                 continue
@@ -439,7 +439,7 @@ class Leases(LeaderLoop):
             token, grant = next(iter(self._granted.items()))
             if next_ms is not None and next_ms <= grant.keep_until_ms:
                 break
-            del self._granted[token]  # each of its leases has ended, or was asked for
+            del self._granted[token]  # all its leases have ended or are in `_live`
         if not self._granted:
             self._heard_ms.clear()
         if ends:
@@ -448,7 +448,7 @@ class Leases(LeaderLoop):
             self._tasks.spawn(self._log_used(silent), "recording elapsed lease time")
 
     def _overdue(self, name: str, live: _Live) -> Expire | Release | None:
-        """How a lease ends, if it is over; nobody renews it from then on."""
+        """Returns the command that ends an overdue lease, and stops its renewals; else None."""
         if live.deadline_ms > self._time.now_ms or self._is_unread(live):
             return None
         live.ending = True
@@ -460,7 +460,7 @@ class Leases(LeaderLoop):
         return Release(name, live.token, why)
 
     def _is_unread(self, live: _Live) -> bool:
-        """Whether the sign that an assignment has arrived may still wait to be read."""
+        """Whether the acknowledgement may be among unread frames. If so, extends the deadline."""
         now_ms, grant = self._time.now_ms, self._granted.get(live.token)
         until_ms = self._heard_ms.get(live.instance_id, 0) + UNREAD_MS
         if live.confirmed or grant is None or until_ms <= now_ms:
@@ -472,7 +472,7 @@ class Leases(LeaderLoop):
         return True
 
     def _silence(self, name: str, live: _Live) -> LeaseUsed | None:
-        """What to log of a lease that has missed heartbeats for a further step."""
+        """The command that logs a silent lease's elapsed time, if it has grown by another step."""
         step_ms = _used_step_ms(live.duration_ms)
         used_ms = (self._time.now_ms - live.renewed_ms) // step_ms * step_ms
         if not live.confirmed or not live.used_ms < used_ms < live.duration_ms:
@@ -484,7 +484,7 @@ class Leases(LeaderLoop):
         next_ms = self._agenda.next_ms()
         if next_ms is None:
             return None
-        # A deadline that has passed waits for the calm after a stall.
+        # After a freeze, even overdue leases wait until `_calm_ms`.
         return max(1, min(max(next_ms, self._calm_ms) - self._time.now_ms, PULSE_MS))
 
     # -- bookkeeping -------------------------------------------------------------------------------
@@ -504,7 +504,7 @@ class Leases(LeaderLoop):
             deadline_ms = self._time.now_ms + UNCONFIRMED_MS
             self._granted[token] = _Grant(deadline_ms, deadline_ms)
             if self._agenda.next_ms() is None:
-                self._wake.set()  # it may sleep for as long as there is nothing to look at
+                self._wake.set()  # with an empty agenda the loop sleeps indefinitely
             self._agenda.add(deadline_ms, names)
         if self._live:
             for name in changes.over:
@@ -524,11 +524,11 @@ class Leases(LeaderLoop):
                 self._note_cancel(live)
 
     def _watch(self, name: str, granted_ms: int, confirm_until_ms: int | None) -> _Live:
-        """Begins to watch a lease by itself.
+        """Starts to track a lease individually.
 
         Args:
             granted_ms: when it was granted, in lease time.
-            confirm_until_ms: until when a heartbeat has to name it; None: it did, or may have.
+            confirm_until_ms: the acknowledgement deadline; None if it may be confirmed already.
         """
         run = self._replica.state.runs[name]
         lease = run.lease
@@ -560,9 +560,9 @@ class Leases(LeaderLoop):
             live.renewable_until_ms = min(live.renewable_until_ms, until_ms)
 
     def _look_later(self, run: str, live: _Live) -> None:
-        """Looks again when the lease would be over, or the next step of silence.
+        """Schedules the next check: at the deadline or the next step of elapsed time, if sooner.
 
-        A renewal does not move its place: when that comes up it gets the next one.
+        A renewal does not reschedule the check. When it comes due, it schedules the next one.
         """
         step_ms = _used_step_ms(live.duration_ms)
         steps = (self._time.now_ms - live.renewed_ms) // step_ms + 1
@@ -587,6 +587,6 @@ def _pass_on(done: asyncio.Future[None], waiting: asyncio.Future[None]) -> None:
         waiting.cancel()
     elif (error := done.exception()) is not None:
         waiting.set_exception(error)
-        waiting.exception()  # told even if nobody waits any more
+        waiting.exception()  # avoids asyncio's "never retrieved" log if nobody waits
     else:
         waiting.set_result(None)

@@ -12,9 +12,9 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.tasks import spawn
 
-# Cluster time may be set forward while a loop sleeps towards an instant of it; no timer tells.
+# Longest sleep until a cluster time. That time can be set forward, which timers do not notice.
 SLEEP_MS_MAX = 2_000
-RETRY_MS = 200  # after the Raft layer refused or left an outcome open
+RETRY_MS = 200  # delay after a proposal fails or its outcome is unknown
 AFTER_BUG_MS = 1_000
 
 log = logging.getLogger(__name__)
@@ -99,7 +99,7 @@ class Wake:
         self._event.set()
 
     async def wait(self, timeout_ms: float | None) -> None:
-        """Returns once set, or after a time; None: only when set. What was set is then used up."""
+        """Waits until the event is set or the timeout, if any, passes. Then clears the event."""
         timer = None
         if timeout_ms is not None:
             loop = asyncio.get_running_loop()

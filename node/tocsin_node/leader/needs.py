@@ -20,9 +20,9 @@ from tocsin_node.planning.needs import Judge, Question
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-STEP_RUNS = 250  # released or failed by one log entry
-STEP_GROUPS = 50  # each is checked against the runs of its upstream jobs
-REST_FACTOR = 4  # times the length of a check that found nothing, before the next one
+STEP_RUNS = 250  # runs released or failed by one log entry
+STEP_GROUPS = 50  # groups per entry; each is checked against its upstream jobs' runs
+REST_FACTOR = 4  # after a check that found nothing, sleep this many times its duration
 
 
 class Needs(LeaderLoop):

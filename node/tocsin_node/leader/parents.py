@@ -16,11 +16,11 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-COMMAND_COST = 5  # in children
+COMMAND_COST = 5  # cost of one command, counted in children
 
 
 class Parents(LeaderLoop):
-    """The parents of one replica while its node leads."""
+    """Advances parent runs while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("parents")
@@ -28,7 +28,7 @@ class Parents(LeaderLoop):
         self._inherited: Iterator[str] | None = None
         self._stepping: dict[str, None] = {}  # started parents that may have steps left
         self._waiting: dict[str, int | None] = {}  # jobs with waiting parents; the next due time
-        self._changed: dict[str, None] = {}  # those of them to look at
+        self._changed: dict[str, None] = {}  # jobs in `_waiting` to recheck
         replica.subscribe(self._on_changes)
 
     def _on_start(self) -> None:

@@ -1,12 +1,12 @@
-"""Fires what is due: decides jobs at their instants and proposes the decisions.
+"""The leader loop that fires due jobs: it plans their occurrences and proposes the decisions.
 
-Owns when a job is looked at, and that a job has one decision on its way at a time. Refuses to
-decide itself (planner.py does) and to count on being alone: a decision names the mark it was made
-on, so repeating one, or a second leader's, changes nothing.
+planning/planner.py makes the decisions. This loop chooses when, and keeps at most one proposal per
+job in flight. A decision names the mark that it was based on, so a duplicate, even from another
+leader, has no effect.
 
 It reads the jobs of the next few seconds into a `FiringOrder`, and adds those that change. It
 sleeps until the next due time; there is no tick. One sleep lasts at most two seconds, because
-cluster time can be set forward or run faster for a while, and no timer says so.
+cluster time can be set forward or run faster for a while, which timers do not notice.
 
 A job that cannot be planned gets an alert and is skipped until it changes or its retry is due. Its
 mark does not move, so no occurrence is lost.
@@ -34,11 +34,11 @@ from tocsin_node.replica import Changes, Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 250  # decisions; applying a batch is one step of every event loop
-BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
+BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
 READ_AHEAD_MS = 10_000  # time enough to order a herd of a million before it is due
-READ_STEP = 500  # jobs that are read between two looks at the time slice
+READ_STEP = 500  # jobs read between two checks of the time slice
 SKIPS_MAX = 500  # outdated names and unplannable jobs that one pass goes through
-NOT_DUE_MS = 50  # the entry was stamped before the decision: hardly ever, and soon over
+NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 REPLAN_MS = 30_000  # between attempts to plan a job that could not be planned
 REPLANS_MAX = 500  # such attempts per pass, so that they do not delay other jobs
 
@@ -50,12 +50,12 @@ log = logging.getLogger(__name__)
 
 
 class Ticker(LeaderLoop):
-    """Fires the jobs of one replica while its node leads.
+    """Fires due jobs while this node leads.
 
     Args:
-        proposer: puts the decisions into the log; the replica if it is left out.
-        may_plan_zones: whether this node's time zone database is as new as the cluster's; jobs with
-            a zone are left alone by one that is not.
+        proposer: proposes the decisions; defaults to the replica.
+        may_plan_zones: whether this node's tzdata is at least as new as the cluster's. If not, jobs
+            with a time zone are skipped.
     """
 
     def __init__(
@@ -74,11 +74,11 @@ class Ticker(LeaderLoop):
         self._reading: Iterator[list[Job]] | None = None
         self._read_ms = 0  # the horizon of the last read that has finished
         self._read_began_ms = 0
-        self._in_flight: set[str] = set()  # jobs with a decision on its way; asked, never walked
+        self._in_flight: set[str] = set()  # jobs with a proposal in flight; never iterated
         self._unplannable: dict[str, Job] = {}  # skipped until they change or are retried
         self._replan_ms: dict[str, int] = {}  # when to retry each (elapsed time), earliest first
-        self._zones_told = False  # that this node's tzdata is too old, in this term
-        self._full = False  # as many runs are waiting as may
+        self._zones_told = False  # the warning about old tzdata was logged in this term
+        self._full = False  # the cluster's limit of pending runs is reached
         self.fired_count = 0  # steps that were applied, to tell a busy ticker from a stuck one
         replica.subscribe(self._on_changes)
         replica.alarms.add("planning", self._alarms, leader_only=True)
@@ -93,7 +93,7 @@ class Ticker(LeaderLoop):
         return self._full or not self._replica.clock.is_known
 
     def _on_start(self) -> None:
-        """Begins to fire, each job from its mark."""
+        """Resets the loop, so that each job continues from its mark."""
         self._forget_order()
         self._in_flight.clear()
         self._unplannable.clear()
@@ -133,13 +133,13 @@ class Ticker(LeaderLoop):
             self._order.add(jobs, self._replica.clock.now_ms())
 
     async def _pass(self) -> None:
-        """Proposes some batches of what is due now, or sleeps until something may be."""
+        """Proposes batches of due jobs, or sleeps until the next due time."""
         free = BATCHES_IN_FLIGHT_MAX - len(self._tasks)
         if free <= 0:
             await self._wake.wait(None)
             return
         if not self._replica.clock.is_known:
-            await self._wake.wait(SLEEP_MS_MAX)  # see cluster_time.py: nothing fires
+            await self._wake.wait(SLEEP_MS_MAX)  # no job fires until cluster time is known
             return
         room = self._room()
         if room <= 0:
@@ -158,7 +158,7 @@ class Ticker(LeaderLoop):
             await asyncio.sleep(0)
 
     async def _next_steps(self, most: int) -> list[Step]:
-        """Plans as many jobs together as there is room for, since more of them are alike then."""
+        """Plans up to `most` decisions at once, because larger sets form larger groups."""
         now_ms = self._replica.clock.now_ms()
         self._release_retries()
         self._read(now_ms)
@@ -169,9 +169,9 @@ class Ticker(LeaderLoop):
         return await self._plan(most)
 
     def _room(self) -> int:
-        """How many more runs may wait in the cluster; while there is no room, marks stand still.
+        """How many more pending runs the cluster allows. Without room, no job's mark advances.
 
-        What comes due meanwhile is decided late, by the misfire and overlap policies.
+        Occurrences that come due meanwhile are decided late, by the misfire and overlap policies.
         """
         state = self._replica.state
         room = capacity.firing_room(state) - len(self._in_flight)
@@ -219,9 +219,7 @@ class Ticker(LeaderLoop):
                 or (left_alone and left_alone.get(name) is job)
                 or (moves.halted and moves.halts(name))
             ):
-                skipped += (
-                    1  # it returns to the order when it changes, lands, resumes or is retried
-                )
+                skipped += 1  # requeued when it changes, resumes, is retried or its proposal ends
                 continue
             decided: planner.Answer | Step | None = planner.known(job, now_ms) if cached else None
             if decided is None:
@@ -250,9 +248,9 @@ class Ticker(LeaderLoop):
         return not (self._unplannable or self._replica.state.wide_active) and self._may_plan_zones()
 
     def _decide(self, job: Job, now_ms: int) -> planner.Answer | ReplanJob | ReplanZones | None:
-        """One job's decision; a job that cannot be decided must not keep the others from firing.
+        """Plans one job. If that fails, skips it and returns None, so that other jobs still fire.
 
-        A job that waits for a wide change is replanned at once, and fires by its new plan.
+        A job that a bulk operation has yet to reach is replanned first, and fires by its new plan.
         """
         state = self._replica.state
         if not self._may_plan_zones() and planner.needs_zones(job.template):
@@ -281,7 +279,7 @@ class Ticker(LeaderLoop):
         return answer
 
     async def _propose(self, batch: list[Step]) -> None:
-        """Proposes decisions. Whatever comes of it, what is still due then is decided anew."""
+        """Proposes decisions, then requeues the jobs that are still due, whatever the outcome."""
         names = list(chain.from_iterable(map(_names, batch)))
         try:
             results = await self._proposer.execute_many(batch, reserved=True)
@@ -349,7 +347,7 @@ class Ticker(LeaderLoop):
         ]
 
     def _sleep_ms(self) -> int | None:
-        """How long nothing can come due; None: until a job changes."""
+        """How long to sleep before a job can come due; None means until a job changes."""
         now_ms, next_ms = self._replica.clock.now_ms(), self._order.next_ms()
         if self._read_ms <= now_ms:
             return 0
@@ -368,7 +366,7 @@ def _names(step: Step) -> Sequence[str]:
 
 
 def fire_groups(answer: planner.Answer, jobs: list[Job], schema: int) -> Iterator[Fires]:
-    """The log's groups for jobs that got the same answer."""
+    """Builds the `Fires` groups for jobs that got the same answer from the planner."""
     by_mark = {0: jobs}
     if schema < MixedFires.schema:
         by_mark = {}

@@ -19,7 +19,7 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 BATCH_MAX = 100
-HALTED_LOOK_MS = 100  # while due records of a halted namespace hide the time of the next one
+HALTED_LOOK_MS = 100  # poll interval while due timers of a halted namespace hide the next one
 _NO_REQUEST = RequestKey("", b"")
 
 log = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ class TimerLoop(LeaderLoop):
         super().__init__("timers")
         self._replica = replica
         self._may_plan_zones = may_plan_zones
-        self._next_ms: int | None = None  # what the loop sleeps towards
+        self._next_ms: int | None = None  # when the loop will next wake
         self._stuck = 0  # due records that the last pass could not act on
         replica.subscribe(self._on_changes)
 

@@ -1,9 +1,8 @@
-"""Lets the cluster use the commands of a newer release once every member understands them.
+"""Raises the cluster's command schema once every member supports a newer one.
 
-Owns the moment. Each member says in the first frame of every Raft link how much of the log's
-language it understands; when all have, the leader logs the least of it. What has not been logged so
-is not proposed (replica.py), and it never goes back. Refuses to guess: a member that was not linked
-since this node started counts as knowing nothing new.
+Each member announces its schema in the first frame of every Raft connection, and the leader logs
+the minimum. replica.py refuses commands above the logged schema, which never decreases. A member
+that has not connected since this node started counts as supporting nothing new.
 """
 
 from __future__ import annotations
@@ -15,18 +14,18 @@ from tocsin_node.core.command import SCHEMA, EnableAuth, UseSchema
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
-LOOK_S = 1.0  # between two looks while a member is behind, or was not heard yet
+LOOK_S = 1.0  # poll interval while a member is older or has not connected yet
 
 log = logging.getLogger(__name__)
 
 
 class Upgrade(LeaderLoop):
-    """Runs only until the cluster uses all that this release knows."""
+    """Enables the newest schema and, if configured, authentication. Exits if both are in use."""
 
     def __init__(self, replica: Replica, *, schema: int = SCHEMA) -> None:
         super().__init__("upgrade")
         self._replica = replica
-        self._schema = schema  # what this node understands
+        self._schema = schema  # the newest schema that this node supports
 
     async def _run(self) -> None:
         if self._replica.state.schema < self._schema or self._must_enable_auth():
@@ -47,6 +46,6 @@ class Upgrade(LeaderLoop):
         return configured and not state.access.enabled and state.schema >= EnableAuth.schema
 
     def _understood(self) -> int:
-        """What every member understands, as far as this node has heard."""
+        """The newest schema that every member is known to support."""
         others = (peer.schema for peer in self._replica.engine.peer_status())
         return min([self._schema, *(0 if schema is None else schema for schema in others)])

@@ -1,8 +1,7 @@
-"""Raises the alerts of jobs that have not succeeded in time; logs these, their ends, dead letters,
-and events that a subscription had no room for.
+"""The leader loop that raises `must_succeed_within` alerts.
 
-Owns when to look. Refuses to judge: core/rules/alerts.py does, from the replicated state, so it
-makes no difference who leads, or whether a worker ever came. An alert that is raised twice is one.
+It also logs alerts, their ends, dead letters, and events dropped by full subscriptions. The rule is
+in core/rules/alerts.py and reads only replicated state. Raising an alert twice has no effect.
 """
 
 from __future__ import annotations
@@ -18,20 +17,20 @@ from tocsin_node.replica import Changes, Replica
 
 BATCH_MAX = 1_000
 HALTED_LOOK_MS = 200
-TOLD_MAX = 10  # dead letters of one entry that the log names
-NOT_DUE_MS = 50  # the entry was stamped before the look: hardly ever, and soon over
+TOLD_MAX = 10  # most dead letters per entry that are logged by name
+NOT_DUE_MS = 50  # retry delay in the rare case that an entry is stamped before the due time
 
 log = logging.getLogger(__name__)
 
 
 class Watchdog(LeaderLoop):
-    """The dead-man's switches of one replica while its node leads."""
+    """Alerts on jobs that have not succeeded in time, while this node leads."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__("watchdog")
         self._replica = replica
-        self._alerted: dict[str, None] = {}  # jobs of whose alert's end nobody has told
-        self._dropped: dict[str, int] = {}  # events that were dropped when the log told of it
+        self._alerted: dict[str, None] = {}  # jobs whose alert has not been logged as over
+        self._dropped: dict[str, int] = {}  # dropped events by subscription, as last logged
         self._halted_count = 0
         replica.subscribe(self._on_changes)
 
@@ -66,7 +65,7 @@ class Watchdog(LeaderLoop):
             log.warning("dead letters: %d more runs failed permanently", len(dead) - TOLD_MAX)
 
     def _tell_of_ends(self, changes: Changes) -> None:
-        """Logs the alerts that are over."""
+        """Logs the alerts that have ended."""
         jobs, alerted = self._replica.state.jobs, self._replica.state.alerts.raised
         for name in changes.jobs:
             if name in alerted:
@@ -83,7 +82,7 @@ class Watchdog(LeaderLoop):
                 log.warning("alert over: job %s: %s", name, why)
 
     def _tell_of_dropped(self, changes: Changes) -> None:
-        """Logs that a subscription drops events: at first, and whenever they have doubled."""
+        """Logs a subscription's first dropped event, and again whenever the count has doubled."""
         for name in changes.jobs:
             dropped = self._replica.state.dropped_events.get(name)
             if dropped is None or dropped.index != changes.index:
@@ -95,7 +94,7 @@ class Watchdog(LeaderLoop):
                 )
 
     async def _pass(self) -> None:
-        """Raises what is due now, or sleeps until something may be."""
+        """Raises the alerts that are due, or sleeps until the next one."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         # Late jobs of a halted namespace stay first in the heap, and must not hide the others.
         found = state.alerts.late_jobs(now_ms, BATCH_MAX + self._halted_count)
@@ -106,7 +105,7 @@ class Watchdog(LeaderLoop):
             return
         if not late:
             next_ms = state.alerts.next_ms()
-            # Cluster time may be set forward, and no timer tells.
+            # Limit the sleep, because cluster time can be set forward.
             await self._wake.wait(None if next_ms is None else min(next_ms - now_ms, SLEEP_MS_MAX))
             return
         results = await self._replica.execute_many(

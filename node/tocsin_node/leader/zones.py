@@ -1,9 +1,8 @@
-"""Keeps in the state the rules of zones that something is planned in.
+"""Stores the rules of every time zone in use in the replicated state.
 
-Owns the moment: before the first plan in a zone is proposed, and, for jobs from before rules were
-kept, when a term begins. So each plan can be told from the state, by whoever leads later and with
-whatever release of the zone database. Refuses to change the rules that a zone has: that is asked
-for (service/_tzdata.py).
+A zone is stored before the first plan that uses it is proposed. Zones of jobs from older releases
+are stored when a term begins. Any later leader can then reproduce each plan, whatever its tzdata.
+Stored rules change only on an operator's request (service/_tzdata.py).
 """
 
 from __future__ import annotations
@@ -20,14 +19,12 @@ from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import ZoneDatabase
 
-LOOK_S = 1.0  # between two looks while a member is of an older release
-COMMAND_BYTES = 32 * 1024  # of rules in one command, unless those of one zone are more
+LOOK_S = 1.0  # poll interval while a member runs an older release
+COMMAND_BYTES = 32 * 1024  # most rule bytes per command, unless one zone alone is larger
 
 
 class ZoneKeeper(LeaderLoop):
-    """Args:
-    database: what is installed on this node.
-    """
+    """Stores zone rules from `database`, the tzdata that is installed on this node."""
 
     def __init__(self, replica: Replica, database: ZoneDatabase) -> None:
         super().__init__("zones")
@@ -40,12 +37,12 @@ class ZoneKeeper(LeaderLoop):
         *,
         timeout: float = PROPOSE_TIMEOUT_S,
     ) -> None:
-        """Keeps the rules of zones that definitions name, unless it does already.
+        """Stores the rules of any zones in these definitions that are not stored yet.
 
-        Before every member understands how, nothing is kept, and plans follow what is installed.
+        Does nothing until every member supports `SetZones`; plans then use the installed tzdata.
 
         Raises:
-            RaftError: nothing is known of it; it may be repeated.
+            RaftError: the outcome is unknown. The call is safe to repeat.
         """
         state = self._replica.state
         if state.schema < SetZones.schema:
@@ -55,7 +52,7 @@ class ZoneKeeper(LeaderLoop):
             await self.keep(sorted(keys), timeout=timeout)
 
     async def keep(self, keys: Iterable[str], *, timeout: float = PROPOSE_TIMEOUT_S) -> None:
-        """Keeps the rules that zones have in the installed release."""
+        """Stores the rules of these zones from the installed tzdata."""
         found = (ZoneRules(key, self.database.release, self.database.rules(key)) for key in keys)
         for part in _parts(rules for rules in found if rules.data):
             await self._replica.execute(SetZones(part), timeout=timeout, reserved=True)
@@ -66,21 +63,21 @@ class ZoneKeeper(LeaderLoop):
         await super()._run()
 
     async def _pass(self) -> None:
-        """Finds what was planned before rules were kept; then there is nothing more to look for."""
+        """Stores the zones of existing jobs and calendars once, then idles until the term ends."""
         state = self._replica.state
         jobs = list(state.jobs.values())
         gc_tuning.leave_out(jobs)
         time_slice = TimeSlice(self._replica.clock)
         async for part in time_slice.parts(jobs):
             await self.know({id(job.template): job.template for job in part}.values())
-        del jobs  # this task lives for the whole term
+        del jobs  # free the list, because this task lives for the whole term
         async for calendars in time_slice.parts(list(state.calendars.values())):
             await self.know(calendar.spec for calendar in calendars)
         await asyncio.Event().wait()
 
 
 def zones_of(spec: JobSpec | CalendarSpec) -> Iterator[str]:
-    """The zones by whose rules a definition is planned."""
+    """Yields the time zones that a job or calendar uses."""
     if isinstance(spec, CalendarSpec):
         key = zones.zone_of_calendar(spec)
         if key is not None:

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 
 class Backlogs:
-    """What the sessions of one term have been told.
+    """Tracks which sessions of this term were last sent a backlog report.
 
     Args:
-        wake: has the dispatcher call `note` and `report`.
+        wake: makes the dispatcher call `note` and `report`.
 
     Attributes:
         is_used: false in a cluster without shards.
@@ -52,7 +52,7 @@ class Backlogs:
             table.clear()
 
     def check(self, session: Session) -> None:
-        """For a session that has a backlog and has gained room."""
+        """Queues a recheck for a session that was reported a backlog and has gained room."""
         self._sessions[session] = None
         self._wake()
 
@@ -61,7 +61,7 @@ class Backlogs:
         self._offers.update(dict.fromkeys(candidates))
 
     def report(self, ready: ReadyOrder) -> None:
-        """Sends what has changed, after the dispatcher has used the credit that it had."""
+        """Reports backlogs that began or ended. Called after the dispatcher has used its credit."""
 
         @functools.cache
         def has_runs(offer: Offer) -> bool:
@@ -78,7 +78,7 @@ class Backlogs:
         for session in list(self._sessions):
             assert session.offer is not None, "a detached session was not forgotten"
             if session.granting:
-                continue  # its worker would withdraw the credit for which runs are on their way
+                continue  # a report would make the worker withdraw credit that is being used
             if not has_runs(session.offer):
                 session.has_backlog = False
                 session.stream.report_backlog(ready=False)

@@ -34,11 +34,11 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
-BATCHES_IN_FLIGHT_MAX = 6  # they may share a log entry, and applying that holds up readers
-AHEAD_MAX = 50  # jobs that fire together, up to which their runs are granted in the same entry
-AGAIN_MS = 100  # before a run is tried again whose grant was refused though it looked ready
-# Why a grant can be refused although its run is ready afterwards. In the last two cases, a later
-# entry has created or retried it.
+BATCHES_IN_FLIGHT_MAX = 6  # batches may share a log entry, and applying a large one delays reads
+AHEAD_MAX = 50  # most new runs that are granted in the entry that creates them
+AGAIN_MS = 100  # retry delay for a run whose grant was rejected although it looked ready
+# Rejections that are expected even if the run is ready afterwards. In the last two cases, a later
+# entry has created or retried the run.
 _PASSING = (
     *HALTED,
     Reason.BLOCKED,
@@ -52,7 +52,7 @@ log = logging.getLogger(__name__)
 
 
 class Dispatcher(LeaderLoop):
-    """Gives the waiting runs of one replica to the workers that have a session with this node."""
+    """Assigns waiting runs to the workers that are connected to this leader."""
 
     def __init__(self, replica: Replica, leases: Leases) -> None:
         super().__init__("dispatcher", wake_after_task=True)
@@ -65,17 +65,17 @@ class Dispatcher(LeaderLoop):
         self.sessions = Sessions(self._placement.ready, self.holders, leases, self._wake.set)
         self._inherited: Iterator[str] | None = None  # runs of earlier terms, until all are placed
         self.upcoming: Callable[[], int] = lambda: 0  # due jobs that have not fired yet
-        self.begun_ms = 0  # when this leader began, on the clock that only elapses
+        self.begun_ms = 0  # start of this term, on the monotonic clock
         replica.subscribe(self._on_changes)
 
     @property
     def permit_time_ms(self) -> int | None:
-        """When a rate next lets something through that waits for it (UTC milliseconds)."""
+        """When a rate limit next admits a run that waits for it (UTC milliseconds)."""
         return self._placement.capacity.next_refill_ms()
 
     @property
     def started(self) -> bool:
-        """Whether sessions may be attached."""
+        """Whether the loop is running, so that sessions may be attached."""
         return self._loop is not None
 
     def workers(self) -> list[WorkerInfo]:
@@ -92,7 +92,7 @@ class Dispatcher(LeaderLoop):
         return self._placement.place_of(run) is not NOWHERE or is_not_for_workers
 
     def explain(self, run: Run) -> str:
-        """Why a run waits, for people; "" when it does not, or when only the leader knows."""
+        """Explains to a user why a run waits; "" if it does not, or if only the leader knows."""
         if run.state is RunState.LEASED or run.state in FINAL_STATES:
             return ""
         state = self._replica.state
@@ -185,18 +185,18 @@ class Dispatcher(LeaderLoop):
     # -- grants ------------------------------------------------------------------------------------
 
     async def _grant(self, placement: Placement, batches: list[Batch]) -> None:
-        """Proposes grants; those that were applied go to their workers, the others back."""
+        """Proposes grants, sends the applied ones to their workers, and requeues the other runs."""
         unsettled = deque(batches)
         try:
             results = iter(await self._replica.execute_many(_grants(batches)))
             while unsettled:
                 await self._assigning.admit()
-                # In one step, or the session's slots would look free in between.
+                # Settle and assign without yielding, or the session's slots would look free.
                 batch = [unsettled.popleft()]
                 self._settle(placement, batch)
                 self._assign_all(batch, results)
         except RaftError as error:
-            # If they are applied after all, their leases are never acknowledged and soon released.
+            # If the grants are applied after all, nobody acknowledges them and they are released.
             log.info(
                 "outcome of %d grants is unknown: %s",
                 sum(len(each.tickets) for each in batches),
@@ -213,11 +213,11 @@ class Dispatcher(LeaderLoop):
         timeout: float = PROPOSE_TIMEOUT_S,
         reserved: bool = False,
     ) -> list[Result]:
-        """As `Replica.execute_many`, for what makes runs; with it go their grants.
+        """Like `Replica.execute_many`, but also grants the new runs in the same entry.
 
-        So a run that nothing keeps back begins one commit after it was due or triggered, not two.
-        Here that is only expected of it. Whether it may be granted is found out when the entry is
-        applied, as ever, and a run of which too much was expected is given out like any other.
+        An unblocked run then starts one commit after it is due or triggered, instead of two. These
+        grants are optimistic: the state machine checks them as usual, and a run whose grant is
+        rejected is dispatched like any other.
         """
         placement, ahead = self._placement, self._pick_ahead(batch)
         if not ahead:
@@ -234,7 +234,7 @@ class Dispatcher(LeaderLoop):
         return results[:asked]
 
     def _pick_ahead(self, making: Sequence[Command | Group]) -> list[Batch]:
-        """Only a few runs are granted ahead: many must be dispatched in priority order."""
+        """Picks grants for new runs, but only for a few: many must go in priority order."""
         if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
             return []
         batches = self._placement.pick_ahead(self.sessions, _runs_of(making))
@@ -298,7 +298,7 @@ class Dispatcher(LeaderLoop):
 
     def _refused(self, name: str, rejected: Rejected) -> None:
         if self._placement.place_of(name) is not READY:
-            return  # blocked, later or gone: the state says why
+            return  # the run is blocked, delayed or gone, which explains the rejection
         if rejected.reason not in _PASSING:
             log.error("granting %s was refused: %s", name, rejected.message)
         retry_ms = self._replica.clock.now_ms() + AGAIN_MS
@@ -313,7 +313,7 @@ def _grants(batches: Iterable[Batch]) -> list[Grants]:
 
 
 def _runs_of(making: Iterable[Command | Group]) -> Iterator[tuple[str, str, bytes | None]]:
-    """Job, name and own payload of each run that commands are expected to make."""
+    """Yields the job, run name and payload override of each run that commands should create."""
     for one in making:
         if isinstance(one, TriggerJob) and not (one.delay_ms or one.at_time_ms):
             yield one.name, f"{one.name}/manual-{one.request.id}", one.payload

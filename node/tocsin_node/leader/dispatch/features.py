@@ -15,7 +15,7 @@ Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
 HOST_PREFIX = "host:"  # the node adds such a feature to a session; a worker cannot claim it
-HOST_QUEUES_MAX = 16  # of a worker with a host name
+HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
 
 
 def host_feature(host: str) -> str:
@@ -23,12 +23,12 @@ def host_feature(host: str) -> str:
 
 
 def of_child(run: Run) -> Features:
-    """Its host, if it has one, comes last."""
+    """The features that a child run requires. Its host, if it has one, comes last."""
     child = run.origin.child
     return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
 
 
 def required_by(run: Run) -> Features:
-    """Called for every waiting run, so keep it cheap."""
+    """The features that a run requires. Called for every waiting run, so keep it cheap."""
     required: Features = ("params",) if run.template.params else ()
     return required if run.origin.child is None else required + of_child(run)

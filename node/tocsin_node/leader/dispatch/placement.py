@@ -42,8 +42,8 @@ SESSION_SHARE = 64  # a session's turn fills this fraction of its free slots, an
 # With this many ready runs there is enough for every worker, and longer turns save frames.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
-BACKLOG_TURN_RUNS = 20  # of one namespace, and at least of one session
-# A large fleet fills each turn of the event loop with frames. Picking needs as much time.
+BACKLOG_TURN_RUNS = 20  # minimum runs in a namespace's or session's turn under backlog
+# With many workers, frames fill each turn of the event loop, so `pick` gets a longer time slice.
 SESSIONS_PER_MS = 10
 
 
@@ -77,10 +77,10 @@ class Placement:
         self._blocked: dict[Scope, dict[Pool, list[tuple[int, Ticket]]]] = {}
         self._freed: dict[Scope, None] = {}  # jobs and keys that may admit blocked runs again
         self._reopening: dict[Scope, int] = {}  # closed scopes that may have room; see `_reopen`
-        self._interrupted: set[Offer] = set()  # their last search ran out of skips or time
+        self._interrupted: set[Offer] = set()  # offers whose last search ran out of skips or time
         self._regrouping = False
         self._caps: dict[str, int] = {}  # of the namespaces whose priority is capped
-        self._recapped: set[str] = set()  # their tickets have outdated priorities
+        self._recapped: set[str] = set()  # namespaces whose tickets have outdated priorities
 
     def place_of(self, run: str) -> Place:
         ticket = self._tickets.get(run)

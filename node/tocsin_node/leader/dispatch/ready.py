@@ -29,12 +29,12 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting that is worth one priority level
-SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it gives way
+SKIPS_MAX = 1_000  # outdated heap items that one search may skip before it yields
 GARBAGE_MIN = 10_000  # withdrawn tickets that are tolerated, however few runs are ready
 # The end of a turn outdates a heap key in each ready queue of the namespace. Turns are long enough
 # to spread that cost to this many corrections per run.
 CORRECTIONS_PER_RUN = 4
-SEQUENCE_MIN = 8  # tickets in a heap, from which those that arrive in order bypass it
+SEQUENCE_MIN = 8  # heap size from which in-order tickets go to `ReadyQueue.sequence`
 FIRST_TURNS = 2**24  # turn numbers that are reserved for the first turns of namespaces
 UNLIMITED = sys.maxsize
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
@@ -61,11 +61,11 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     run: str
     job: str
     namespace: str
-    spec: JobSpec  # its own payload may be missing
+    spec: JobSpec  # may lack its payload
     priority: int  # after the cap of its namespace
     size_bytes: int = 0  # of the payload and the checkpoint
     job_runs: RunIndex | None = None  # None for a run that is granted as it is created
-    features: Features = ()  # that its worker must have
+    features: Features = ()  # required of its worker
     place: Place = NOWHERE
 
     def rank(self) -> int:
@@ -104,7 +104,7 @@ class Pool:
 class _Level:
     priority: int
     limited_queue: Scope | None
-    watchers: list[Offer]  # those not notified since they last read this level
+    watchers: list[Offer]  # offers not notified since they last read this level
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
     turns: list[tuple[int, ReadyQueue]] = field(default_factory=list)  # heap, without parked ones
 

@@ -21,28 +21,28 @@ from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.leases import Leases
 
-ASKED_MAX = 1_000  # worker processes that were asked to drain and did not answer
+ASKED_MAX = 1_000  # most unanswered drain requests that are remembered
 FRAME_BYTES_MAX = 1024 * 1024  # payloads in one frame of assignments
 SUMMARY_EVENT_BYTES = 2_048
 DEFAULTS_BYTES = 16 * 1024  # the most that the defaults of a job's parameters can take
-BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # payloads on their way to one worker; it gets no more above
+BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes gets no runs
 # Offers are kept after their last worker leaves, so that a reconnect does not regroup ready runs.
 UNUSED_OFFERS_MAX = 64
 
-Assigned = tuple[Run, JobSpec, bytes]  # definition without its payload, and what it is given
+Assigned = tuple[Run, JobSpec, bytes]  # run, definition without its payload, payload
 
 
 class WorkerStream(Protocol):
-    """Where a session's frames go; nothing here waits for them to arrive."""
+    """The outgoing side of a session. No method waits for its frame to be delivered."""
 
     def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
         """Sends runs with the leases that they hold."""
 
     def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
-        """Asks for the end of an attempt."""
+        """Asks the worker to cancel an attempt."""
 
     def drain(self, reason: str, deadline_ms: int | None) -> None:
-        """Asks the worker to take nothing more, to finish, perhaps within a time, and to leave."""
+        """Asks the worker to finish its runs and exit, within the deadline if there is one."""
 
     def report_backlog(self, *, ready: bool) -> None:
         """Tells a worker that also serves other shards whether runs wait for it here."""
@@ -51,10 +51,10 @@ class WorkerStream(Protocol):
         """Payload bytes that wait to be sent."""
 
     def redirect(self) -> None:
-        """Sends the worker to the next leader, and ends."""
+        """Redirects the worker to the next leader and closes the stream."""
 
     def replaced(self) -> None:
-        """Ends, because the worker process has a newer stream."""
+        """Closes the stream because the worker process has opened a newer one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -75,15 +75,15 @@ class Session:
     has_backlog: bool = False  # as last reported to its worker
     last_heartbeat_time_ms: int = 0
     draining: bool = False
-    drain_deadline_ms: int | None = None  # as the worker said it; None: it finishes all that it has
-    quiet: bool = False  # not heard of for longer than it may be: it may be frozen
-    credit: int = 0  # nothing is assigned before the worker has said how much room it has
+    drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
+    quiet: bool = False  # its heartbeats are overdue, so the worker may be frozen
+    credit: int = 0  # free slots; 0 until the worker sends its first credit
     granting: int = 0
     granting_bytes: int = 0
-    seq: int = 0  # of the newest Assignments
+    seq: int = 0  # sequence number of the last `Assignments` frame
     unseen: deque[tuple[int, int, int]] = field(default_factory=deque)  # (seq, items, token)
     unseen_items: int = 0
-    turn: int = 0  # when it was last given something
+    turn: int = 0  # turn number of its last assignment
     offer: Offer | None = None  # None unless attached
 
     def free(self) -> int:
@@ -141,7 +141,7 @@ class _Fleet:
 
     ranks: dict[Session, Ranked | None] = field(default_factory=dict)  # None: it has no room
     heap: list[Ranked] = field(default_factory=list)  # items that differ from `ranks` are outdated
-    changed: set[Session] = field(default_factory=set)  # to be ranked again
+    changed: set[Session] = field(default_factory=set)  # sessions to be ranked again
 
 
 class Sessions:
@@ -314,9 +314,9 @@ class Sessions:
     # -- draining and listing ----------------------------------------------------------------------
 
     def ask_to_drain(self, session: Session, reason: str, deadline_ms: int | None) -> None:
-        """Asks a worker process to leave; in its next session as well, until it says that it does.
+        """Asks a worker process to drain, and repeats that in later sessions until it confirms.
 
-        One that is frozen loses its session, and with it what it has not read.
+        A frozen worker loses its session, and with it any request that it has not read.
         """
         asked = self._asked_to_drain
         asked.pop(session.instance_id, None)
@@ -326,14 +326,14 @@ class Sessions:
         session.stream.drain(reason, deadline_ms)
 
     def drain(self, session: Session, deadline_ms: int | None = None) -> None:
-        """Gives the session nothing more: its worker says that it drains, and within what time."""
+        """Stops assigning runs to a session whose worker has reported that it is draining."""
         self._asked_to_drain.pop(session.instance_id, None)
         session.draining = True
         session.drain_deadline_ms = deadline_ms
         self._notify_watchers()
 
     def of_worker(self, worker_id: str) -> list[Session]:
-        """Of all processes that go by this id."""
+        """The sessions of all processes with this worker id."""
         return [each for each in self._sessions.values() if each.worker_id == worker_id]
 
     def serving(self, queue: str, handler: str) -> list[Session]:
@@ -343,13 +343,13 @@ class Sessions:
     def workers(
         self, after: tuple[str, str] = ("", ""), most: int | None = None
     ) -> list[WorkerInfo]:
-        """Workers with a session, by worker id and instance id; the first so many after these."""
+        """One page of the connected workers, ordered by worker id and instance id."""
         by_ids = {(one.worker_id, one.instance_id): one for one in self._sessions.values()}
         following = sorted(ids for ids in by_ids if ids > after)
         return [self.info(by_ids[ids]) for ids in following[:most]]
 
     def info(self, session: Session) -> WorkerInfo:
-        """A worker that has a session, as it is now."""
+        """The current status of a connected worker."""
         return WorkerInfo(
             session.worker_id,
             session.instance_id,
