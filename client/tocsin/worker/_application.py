@@ -63,7 +63,7 @@ class Application:
         self.app = app
         self._declarations: dict[str, Declaration] = {}
         self._registered: dict[str, _Registered] = {}  # by handler name
-        self._modules: set[str] = set()  # that declared jobs
+        self._modules: set[str] = set()  # names of the modules that declared jobs
         self._declaration_errors: list[str] = []
         self._own_client: Client | None = None
         self._client_lock = threading.Lock()
@@ -262,14 +262,14 @@ class Application:
         return made
 
     def _client(self) -> Client:
-        """The client that declared functions trigger with."""
+        """The client that a declared function's `trigger` method uses."""
         with self._client_lock:
             if self._own_client is None:
                 self._own_client = self._new_client()
             return self._own_client
 
     def _use_client(self, client: Client | None) -> None:
-        """Replaces that client, for the test kit. None returns to the worker's endpoints."""
+        """Replaces `_client` for the test kit. With None, the worker's endpoints apply again."""
         with self._client_lock:
             previous, self._own_client = self._own_client, client
         if previous is not None:

@@ -1,4 +1,4 @@
-"""What the leader gives a worker: runs, and what it says of all that are alike, read once."""
+"""Decodes the leader's assignments. Fields that a group of runs shares are decoded once."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tocsin import _convert
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Lease
 
-# The fields of a context that are the same for runs that are alike, and how each is read.
+# The `Context` fields that all runs of a group share, and how to read each from the message.
 FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "max_attempts": lambda item: item.max_attempts,
     "nominal_time": lambda item: _convert.optional_time(item, "nominal_time"),
@@ -30,7 +30,7 @@ FIELDS: dict[str, Callable[[worker_pb2.Assignments.Item], object]] = {
     "span_traceparent": lambda item: "",  # set when the span starts
     "tracestate": lambda item: item.tracestate,
 }
-# The optional columns of a group that replace them.
+# Optional per-run columns of a group, by the shared field that each overrides.
 _COLUMNS = {
     "handler": "handlers",
     "queue": "queues",
@@ -43,14 +43,13 @@ _NO_GROUP = _Group()
 
 
 class Terms:
-    """What is said of one run, or of many that are alike.
+    """The assignment of one run, or of a group of runs with the same settings.
 
     Attributes:
-        item: as it came; for many, without what each has for itself.
-        duration: of the lease, in seconds.
+        item: the message. For a group, it holds only the shared fields.
+        duration: the lease duration in seconds.
         handlers, timeouts: one per run; attempt timeouts are in seconds.
-        known: fields of a context that need not be looked up: those that each run needs, and what
-            one of them has asked for, since the others will ask for the same.
+        known: cached `Context` fields that the whole group shares. `field` adds to it.
     """
 
     __slots__ = (
@@ -80,7 +79,7 @@ class Terms:
         self.known: dict[str, object] = {"attempt": self.attempt, "fencing_token": self.token}
 
     def field(self, name: str, index: int) -> object:
-        """One of `FIELDS`, for the run at an index of the group."""
+        """Reads one of `FIELDS` for the run at `index` in the group."""
         if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
             own = column[index]
             return self._group.distinct_due_time[own].ToDatetime(UTC) if name == "due_time" else own
@@ -92,5 +91,5 @@ class Terms:
         return f"{run}#{uids[index]}" if uids else self.item.idempotency_key
 
 
-# A run's lease, terms and payload, and its index in its group.
+# A run's lease, assignment and payload, and its index in its group.
 Assigned = tuple[Lease, Terms, bytes, int]

@@ -1,7 +1,6 @@
-"""One call of a handler: what it is called with, how it is stopped, and what is reported of it.
+"""One call of a handler: its arguments, how it is stopped, and the report of its outcome.
 
-Owns the step from an assignment to a call and from an outcome to a report. Refuses to know sessions
-and leases beyond the one it is for; whether a report still counts the cluster says.
+An attempt uses only its own lease. The cluster decides whether its report is still valid.
 """
 
 from __future__ import annotations
@@ -41,8 +40,9 @@ from tocsin.worker._text import loggable, text_of, traceback_of
 log = logging.getLogger("tocsin.worker")
 
 RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
-STOP_LEAD_SHARE = 1 / 6  # of a lease: the most by which SIGTERM precedes its deadline
-TIMEOUT_MAX = 31 * 86_400.0  # seconds; a deadline is a date
+# The most by which SIGTERM precedes the lease deadline, as a fraction of the lease.
+STOP_LEAD_SHARE = 1 / 6
+TIMEOUT_MAX = 31 * 86_400.0  # seconds; keeps `Context.deadline` a valid datetime
 ERROR_KIND_MAX = 128  # characters
 ERROR_MESSAGE_MAX = 4096  # characters; head and tail are kept
 
@@ -68,11 +68,11 @@ def _utc_now() -> datetime:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The world that a worker finds itself in; the test kit makes one of its own.
+    """The worker's clocks and error callback, which the test kit replaces.
 
     Attributes:
-        clock, now: as `boottime` and the wall clock.
-        on_error: told of what handlers raise, on their threads, with run and attempt.
+        clock, now: replacements for `boottime` and the wall clock.
+        on_error: called with the run, attempt number and exception when a handler raises.
     """
 
     clock: Callable[[], float] = boottime
@@ -120,10 +120,10 @@ class Retry:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Handler:
-    """A function and how it is called, see `Worker.add_handler`.
+    """A handler function and its options; see `Worker.add_handler`.
 
     Attributes:
-        takes_nothing: it can be called with its context alone, if the payload names no arguments.
+        takes_nothing: the function can be called with only its context.
     """
 
     name: str
@@ -162,12 +162,12 @@ class Handler:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """What the attempts of a worker have in common while it serves.
+    """The services and settings that all attempts of a running worker share.
 
     Attributes:
-        save: hands a checkpoint to the session; the future is done when the leader has it.
-        ends: of attempts, on their way to the session.
-        ended: the same of async ones, until `tell` hands them over together.
+        save: passes a checkpoint to the session. The future is done when the leader has stored it.
+        ends: carries the reports of ended attempts to the session's loop.
+        ended: reports of async attempts that have not been added to `ends` yet.
     """
 
     worker_id: str
@@ -182,16 +182,16 @@ class Host:
     traced: bool = field(default_factory=spans.enabled)
 
     def tell(self) -> None:
-        """On the loop of the async handlers."""
+        """Sends the buffered reports to the session. Call it on the loop of the async handlers."""
         if self.ended:
             self.ends.put(self.ended.copy())
             self.ended.clear()
 
 
 class Attempt(Control):
-    """One call of a handler, its stop switch, and the report that comes of it.
+    """One call of a handler. It is also the `Control` of the handler's context.
 
-    For the runner of async handlers it is the call itself.
+    It implements `BlockingCall` for the thread runner and `Call` for the async runner.
     """
 
     __slots__ = (
@@ -200,7 +200,7 @@ class Attempt(Control):
     )
 
     def __init__(self, assigned: Assigned, handler: Handler | None, host: Host) -> None:
-        # What `Control` sets, too: its own call would cost a run as much as all of this.
+        # Inlines `Control.__init__`, because calling it would double the cost of this constructor.
         self.progress = 0.0
         self._cause = None
         self._callbacks = ()
@@ -215,7 +215,7 @@ class Attempt(Control):
             lease.timeout = min(lease.timeout, handler.timeout.total_seconds())
         self._timeout_time = (lease.started or lease.received) + lease.timeout
 
-    # As the control of its context
+    # The `Control` interface
 
     def remaining(self) -> float:
         return max(0.0, self._timeout_time - self._clock())
@@ -278,10 +278,10 @@ class Attempt(Control):
         return super().field(name)
 
     def context(self) -> Context:
-        """Not kept here: what is in a circle only the collector can free."""
+        """Builds a context. Storing it here would create a reference cycle for every run."""
         return partly(self, self.name, self._terms.known)
 
-    # Plain functions
+    # Plain handlers: the `BlockingCall` interface
 
     def run_sync(self) -> bool:
         """Calls the handler on this thread, and returns whether the thread must be retired.
@@ -356,7 +356,7 @@ class Attempt(Control):
         )
         return _process.run(work, self, grace=handler.grace)
 
-    # Async ones, as the runner sees them
+    # Async handlers: the `Call` interface
 
     def begin(self) -> Coroutine[Any, Any, Any] | None:
         lease, handler = self._lease, self._handler
@@ -366,11 +366,11 @@ class Attempt(Control):
             self._end_soon(self._unstarted())
             return None
         is_over = now >= lease.deadline or now >= self._timeout_time or self._cause is not None
-        if is_over and self.stopped() is not None:  # while it waited for its turn
+        if is_over and self.stopped() is not None:  # stopped while it was queued
             self._end_soon(self.from_error(asyncio.CancelledError()))
             return None
         context = partly(self, self.name, self._terms.known)
-        enter(context)  # the runner gives each call context variables of its own
+        enter(context)  # the runner gives each call its own context variables
         coroutine: Coroutine[Any, Any, Any]
         if self._host.traced or self._host.hooks is not None:
             coroutine = self._wrapped_async(handler, context)
@@ -395,7 +395,7 @@ class Attempt(Control):
             return await (self._host.hooks or Hooks()).around_async(context, call)
 
     def waits(self, task: asyncio.Task[None]) -> None:
-        """A stop cancels the task from now on; until now nothing else could run on this loop."""
+        """Makes a stop request cancel the task. Needed only once the handler has suspended."""
         loop = task.get_loop()
 
         def cancel(cause: ControlFlow) -> None:
@@ -404,7 +404,7 @@ class Attempt(Control):
         self.on_stop(cancel)
 
     def done(self, value: Any, error: BaseException | None) -> None:
-        if error is None and value is None:  # most say nothing
+        if error is None and value is None:  # fast path: most handlers return None
             self._host.ended.append((self._lease, b""))
             return
         report: Report
@@ -422,10 +422,10 @@ class Attempt(Control):
         self._end_soon(report)
 
     def _end_soon(self, report: Report) -> None:
-        """The runner has it handed over, together with what else ends about now."""
+        """Buffers the report. The runner sends it with others that end at about the same time."""
         self._host.ended.append((self._lease, report))
 
-    # Both
+    # Shared by both kinds of handler
 
     def end(self, report: Report) -> None:
         self._host.ends.put([(self._lease, report)])
@@ -464,10 +464,10 @@ class Attempt(Control):
         return item
 
     def from_error(self, error: BaseException) -> Item:
-        """The report for an attempt that raised; one that was stopped is reported as that.
+        """Builds the report for an attempt that raised. A stop request takes precedence.
 
-        Never raises, whatever was raised by the handler: without a report the run would stay with
-        this worker, which renews its lease, until the attempt timeout.
+        Never raises. Without a report, this worker would keep renewing the run's lease until the
+        attempt timeout.
         """
         try:
             return self._with_details(self._from_error(error))
@@ -534,7 +534,7 @@ class Attempt(Control):
 
 @dataclass(frozen=True)
 class _ProcessCall:
-    """The call of a handler, as it travels to another process."""
+    """A picklable call of a handler, for `executor="process"`."""
 
     name: str
     function: _Function
@@ -549,7 +549,7 @@ class _ProcessCall:
 def call_arguments(
     name: str, function: _Function, context: Context, payload: bytes, *, raw: bool
 ) -> Callable[[], Any]:
-    """The call of a handler, with its arguments; raises AttemptFailed if they do not fit."""
+    """Binds a handler to its arguments. Raises AttemptFailed if they do not match."""
     if raw:
         return functools.partial(function, context, payload)
     try:
@@ -568,7 +568,7 @@ def call_arguments(
     try:
         _check_fit(function, tuple(arguments))
     except TypeError as error:
-        # Another worker, of a newer version, may take them: so another attempt can help.
+        # Retryable, because a worker with newer code may accept the arguments.
         message = f"the payload does not match the parameters of handler {name!r}: {misfit(error)}"
         if names := ", ".join(sorted(context.params)):
             message += f"; it must take each of the job's params ({names}) as a keyword argument"
@@ -577,7 +577,7 @@ def call_arguments(
 
 
 def _from_json(payload: bytes) -> object:
-    """As `json.loads`, which spends half its time on other encodings and outer whitespace."""
+    """A faster `json.loads` that skips its encoding detection and whitespace handling."""
     try:
         text = payload.decode()
         value, end = _scan_json(text)
@@ -591,14 +591,14 @@ def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
     try:
         _fits(function, names)
     except TypeError:
-        # It does not; or the function cannot be looked up, so this says.
+        # Either the arguments do not match, or the function is unhashable. Check without the cache.
         inspect.signature(function).bind(None, **dict.fromkeys(names))
 
 
 def _fits_alone(function: _Function) -> bool:
     try:
         _check_fit(function, ())
-    except (TypeError, ValueError):  # it does not, or nobody can say before it is called
+    except (TypeError, ValueError):  # it needs arguments, or has no signature
         return False
     return True
 
@@ -609,7 +609,7 @@ def _fits(function: _Function, names: tuple[str, ...]) -> None:
 
 
 def encoded_result(value: object, *, raw: bool) -> bytes:
-    """A handler's result as bytes; None is no result. Raises AttemptFailed if it cannot be kept."""
+    """Encodes a handler's result. Raises AttemptFailed if it is not JSON or is too large."""
     if value is None:
         return b""
     if raw and isinstance(value, bytes):

@@ -71,7 +71,7 @@ class Checkpoints:
         checkpoint = self.pending.pop(key, None)
         for saved in checkpoint.waiting if checkpoint is not None else ():
             if not saved.set_running_or_notify_cancel():
-                continue  # it is not waited for any more
+                continue  # the caller cancelled its wait
             if cause is None:
                 saved.set_result(None)
             else:

@@ -17,14 +17,15 @@ from tocsin.worker._lease import CONFIRM_WITHIN
 log = logging.getLogger("tocsin.worker")
 
 HOME = 0  # the shard that every cluster has
-FIRST_FRAME_WITHIN = 3.0  # seconds from dialling to Welcome or Redirect
+FIRST_FRAME_WITHIN = 3.0  # seconds allowed from dialling to Welcome or Redirect
 SILENCE_MAX = 3.0  # seconds without a frame, after which another node is dialled
-TICK = 0.25  # seconds; the longest that a deadline is noticed late on another clock
+TICK = 0.25  # seconds between checks; the most by which a deadline is noticed late
 URGENT_PAUSE_MAX = 0.2  # seconds between dials, while a new leader could still confirm a lease
-LONELY_AFTER = 10.0  # seconds without a session, after which it is a warning
+LONELY_AFTER = 10.0  # seconds without a session before a warning is logged
 
-# Refusals that dialling again cannot help; after anything else it goes on. One alone is not
-# believed: a process that is frozen while it greets may be refused for what it could not help.
+# A worker gives up after this many errors with a `_FATAL` code, and retries all others forever. One
+# is not enough, because a process that freezes during the handshake can be rejected through no
+# fault of its own.
 REFUSALS_MAX = 2
 _FATAL = frozenset(
     {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}
@@ -45,7 +46,7 @@ class Connection:
     def __init__(self, pool: Pool, clock: Callable[[], float], shard: int = HOME) -> None:
         self.frame_time = clock()  # when the last frame arrived; the stream's reader updates it
         self._pool = pool
-        self._next_pool: Pool | None = None  # for the next stream
+        self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
         self._of_shard = f" of shard {shard}" if shard != HOME else ""
         self._relayed_to = ""  # the leader, if the latest stream reaches it through another process
@@ -54,10 +55,10 @@ class Connection:
         self._clock = clock
         self._retry = Retry()
         self._avoid: str | None = None
-        self._welcomed = False  # on the latest stream
+        self._welcomed = False  # the leader accepted the latest stream
         self._alone_since = clock()
         self._warned = False
-        self._suspended = False  # it has been logged since the last session
+        self._suspended = False  # the token's suspension was logged since the last session
         self._refusals = 0
         self._left: tuple[float, Failure] | None = None  # when the last stream ended, and how
 
@@ -115,14 +116,13 @@ class Connection:
         """Records how a stream ended and returns the seconds to wait before dialling again.
 
         Raises:
-            ApiError: home rejects this worker, so retrying cannot help. Another shard's refusal is
-                only logged: its copy of the access rules may be behind.
+            ApiError: the home shard rejects this worker, so retrying cannot help. Another shard's
+                rejection is only logged: its copy of the access rules may be behind.
         """
         if self._welcomed:
             self._alone_since, self._warned, self._refusals = self._clock(), False, 0
             self._left, self._suspended = (self._clock(), failure), False
-            # A leader was found: waits grow anew, so that leaders who follow each other closely
-            # are found as fast as one alone.
+            # Reset the back-off, so that a second leader change soon after is handled just as fast.
             self._retry.succeeded()
         elif failure.reason == "TOKEN_SUSPENDED":
             if not self._suspended:
@@ -135,7 +135,7 @@ class Connection:
             what = f"no leader{of_shard} for {LONELY_AFTER:.0f} s"
             log.warning("%s among %s: %s", what, asked, failure.summary())
         again = self._retry.next(failure)
-        self._retry.failures.clear()  # nobody asks for them, and this goes on for ever
+        self._retry.failures.clear()  # never read, and would grow without bound
         if again is None:
             self._refusals += failure.code in _FATAL
             if self._refusals == REFUSALS_MAX and failure.code in _FATAL:
@@ -167,9 +167,9 @@ class Connection:
         )
 
     async def watch_silence(self, stream: SessionStream) -> Failure | None:
-        """Ends when nothing has come for too long, or when a relay is no longer needed.
+        """Returns when the node has been silent for too long, or a relay is no longer needed.
 
-        After a sleep of this process itself, what has arrived meanwhile is read first.
+        If this process was itself suspended, the reader first gets time to read pending frames.
         """
         before = self._clock()
         while True:
@@ -193,7 +193,7 @@ class Connection:
         return leader not in (None, stream.node) and self._pool.reaches_leader()
 
     def _log_welcome(self, welcome: worker_pb2.Welcome) -> None:
-        """One line for each change of leader, however many nodes were asked meanwhile."""
+        """Logs one line per new session, however many nodes were tried to establish it."""
         leader = welcome.node_id + self._of_shard
         if self._left is None:
             log.info("connected to %s, leader of term %d", leader, welcome.term)

@@ -35,7 +35,7 @@ _HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds 
 
 
 class JobFunction(Protocol[_P, _R_co]):
-    """A function that is declared with `Worker.job`. Calling it runs it directly, as before.
+    """A function that is declared with `Worker.job`. Calling it runs it directly.
 
     Attributes:
         name: The job's full name, such as `default/report`.
@@ -93,7 +93,7 @@ class Triggering:
     options: Mapping[str, Any] = field(default_factory=dict)
 
     def function(self) -> JobFunction[..., Any]:
-        """A real function, so that `inspect`, pickle and web frameworks treat it as before."""
+        """Builds a real function, so that `inspect`, pickle and web frameworks accept it."""
         original = self.parameters.function
 
         def plain(*args: Any, **kwargs: Any) -> Any:

@@ -1,8 +1,7 @@
-"""How a worker's two loops hand work to each other, and how async handlers are run: many at a time.
+"""Passes work between a worker's two event loops, and runs async handlers in batches.
 
-Owns the pace alone: what is called and reported is the worker's. A thread that wakes another loop
-pays for it in system calls and in turns of the interpreter, so a wake-up carries whatever has
-gathered by then; and a handler that never waits does not need a task of its own.
+Waking another loop costs system calls and GIL switches, so each wake-up delivers everything that
+has accumulated. A handler that never suspends does not get a task of its own.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ from typing import Any, Generic, Protocol, TypeVar
 
 log = logging.getLogger("tocsin.worker")
 
-SLICE_S = 0.005  # handlers that never wait run for so long between two turns of the loop
+SLICE_S = 0.005  # the longest that the runner calls handlers without yielding to the event loop
 _UNBEGUN = object()
 
 _T = TypeVar("_T")
 
 
 class Handover(Generic[_T]):
-    """Things on their way to another loop, from any thread; taken in order, many at a time.
+    """A thread-safe queue that delivers items to another event loop, in order and in batches.
 
     Args:
-        wake: has a function called on that loop.
-        take: given what has come, on that loop.
+        wake: schedules a function on the receiving loop.
+        take: called on that loop with each batch.
     """
 
     def __init__(
@@ -40,55 +39,54 @@ class Handover(Generic[_T]):
         self._wake = wake
         self._take = take
         self._things: deque[_T] = deque()
-        # Adds one thing to those that `send` hands over; the deque's own, since each run needs it.
+        # Queues an item for the next `send`. Bound directly to the deque for speed.
         self.add: Callable[[_T], None] = self._things.append
-        self._awake = False  # a wake-up is on its way; one too many does no harm
+        self._awake = False  # a wake-up is scheduled; an extra one is harmless
 
     def put(self, thing: _T) -> None:
-        """Hands over one thing, and what was added before."""
+        """Queues an item and delivers everything that is queued."""
         self._things.append(thing)
         self.send()
 
     def send(self) -> None:
-        """Hands over what was added."""
+        """Schedules the delivery of the queued items."""
         if self._things and not self._awake:
             self._awake = True
             self._wake(self._deliver)
 
     def _deliver(self) -> None:
-        # Cleared first: what is put from now on wakes again, whether or not it is taken below.
+        # Clear the flag first, so that an item added from here on schedules another wake-up.
         self._awake = False
-        # Only this takes from them, so as many as there are now can be taken.
+        # This is the only consumer, so the deque cannot shrink during the loop.
         found = [self._things.popleft() for _ in range(len(self._things))]
         if found:
             self._take(found)
 
 
 class Call(Protocol):
-    """An async call that is to be made."""
+    """An async call for `Runner` to run."""
 
-    name: str  # for the task that makes it
+    name: str  # given to the task that runs it
 
     def begin(self) -> Coroutine[Any, Any, Any] | None:
-        """What to run, with the context variables of now; None: it is not to begin any more."""
+        """Returns the coroutine, or None to skip the call. Runs in the call's own context."""
 
     def waits(self, task: asyncio.Task[None]) -> None:
-        """It has not ended at once; `task` is its own from now on."""
+        """Called when the coroutine first suspends. From then on, `task` runs only this call."""
 
     def done(self, value: Any, error: BaseException | None) -> None:
-        """It has ended; `value` is what it returned if there is no error."""
+        """Called when the call ends, with its return value or its exception."""
 
 
 class Runner:
-    """Runs async calls on the loop it is used on.
+    """Runs async calls on the current event loop.
 
-    A task takes one call after the other. When one of them waits for something, the task stays with
-    it, as if it had been made for it, and another task goes on with the rest. Each call has a copy
-    of the context variables of its own.
+    One task runs the calls in sequence. When a call suspends, it keeps that task, and a new task
+    continues with the remaining calls. Each call has its own copy of the context variables.
 
     Args:
-        tell: called when calls have ended, once for all that have done so without a pause.
-        new_context: makes the context variables of one call.
+        tell: called once after each batch of calls that ended without yielding to the loop.
+        new_context: creates the context variables for one call.
     """
 
     def __init__(
@@ -100,7 +98,7 @@ class Runner:
         self._tell = tell
         self._calls: deque[Call] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._turn: object | None = None  # of the task that is about to take the next call
+        self._turn: object | None = None  # identifies the task that takes the next call
 
     def add(self, calls: Iterable[Call]) -> None:
         self._calls.extend(calls)
@@ -114,7 +112,7 @@ class Runner:
         self._tasks.add(task)
 
         def over(task: asyncio.Task[None]) -> None:
-            # However it has ended, and even if it was cancelled before it began.
+            # A done callback runs even if the task was cancelled before it started.
             self._tasks.discard(task)
             self._tell()
             self._end_turn(turn)
@@ -135,7 +133,7 @@ class Runner:
             task.set_name(call.name)
             run = self._new_context().run
             try:
-                # Here and not in a coroutine of its own: most calls end in this first step.
+                # Step the coroutine directly, because most calls end without suspending.
                 coroutine, value = run(_first_step, call)
             except BaseException as error:
                 _done(call, None, error)
@@ -145,12 +143,12 @@ class Runner:
                         _done(call, value, None)
                 else:
                     self._tell()
-                    self._end_turn(turn)  # another task goes on with the rest
+                    self._end_turn(turn)  # a new task continues with the remaining calls
                     call.waits(task)
                     await _end_of(call, _steps(run, coroutine, value))
                     return
             if task.cancelling():
-                # The call has cancelled what it took for its own task; no other must be struck.
+                # The call cancelled the current task. Leave, so that no other call is cancelled.
                 break
             if time.monotonic() >= until:
                 self._tell()
@@ -160,11 +158,11 @@ class Runner:
 
 
 def _first_step(call: Call) -> tuple[Coroutine[Any, Any, Any] | None, Any]:
-    """Begins a call, and goes on until it waits.
+    """Starts a call and runs it until it first suspends.
 
     Returns:
-        The coroutine and what it waits for; or None and what the call has returned, which is
-        `_UNBEGUN` if it was not to begin any more.
+        The coroutine and what it awaits, or None and the call's return value. That value is
+            `_UNBEGUN` if the call was skipped.
     """
     coroutine = call.begin()
     if coroutine is None:
@@ -185,7 +183,7 @@ async def _end_of(call: Call, steps: Awaitable[Any]) -> None:
 
 
 def _done(call: Call, value: Any, error: BaseException | None) -> None:
-    """Tells the call that it has ended. What that raises ends neither this task nor the others."""
+    """Calls `call.done`. An exception from it is logged, so that other calls continue."""
     try:
         call.done(value, error)
     except KeyboardInterrupt:
@@ -200,10 +198,10 @@ def _done(call: Call, value: Any, error: BaseException | None) -> None:
 def _steps(
     run: Callable[..., Any], coroutine: Coroutine[Any, Any, Any], awaited: Any
 ) -> Generator[Any, Any, Any]:
-    """Runs the rest of a coroutine that waits for something, within the task that awaits this.
+    """Runs the rest of a suspended coroutine in the task that awaits this generator.
 
     Args:
-        run: of the context variables that the coroutine has for its own.
+        run: the `run` method of the coroutine's own `contextvars.Context`.
     """
     while True:
         try:

@@ -1,29 +1,28 @@
-"""How many assignments a worker has waiting for their begin: as many as it begins in time.
+"""Limits how many assignments a worker holds whose handlers have not been called yet.
 
-Slots say how many attempts may be under way; they do not say how fast attempts can be begun. A
-worker that takes more than it can begin within a second gives them back, the leader hands them out
-again, and all are busier than before. So what has not begun yet is bounded by a window, which
-halves when something began late, and grows while it is what holds the worker back. Pure: the time
-is an argument.
+Slots limit concurrency, but not how fast attempts can start. A worker releases assignments that it
+cannot start within a second, and dispatching them again only adds load. A window therefore bounds
+the backlog. It halves when an attempt starts late, and grows while it is the limiting factor. This
+module reads no clock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-WINDOW_FIRST = 1_000  # fewer slots than this, and the window holds nothing back at first
+WINDOW_FIRST = 1_000  # initial size; it does not limit a worker with fewer slots
 WINDOW_MIN = 16
-LATE = 0.3  # seconds from the receipt of an assignment to its begin
+LATE = 0.3  # seconds from assignment to handler call, above which the window shrinks
 EARLY = 0.1
-CUT_EVERY = 0.5  # seconds; what waited already when the window was cut says nothing new
-PORTIONS = 2  # of a full window, so that one is in hand while the next is being granted
+CUT_EVERY = 0.5  # seconds between cuts, so that one backlog does not cause several
+PORTIONS = 2  # parts of the window, so that one executes while the next is being granted
 
 
 class Pace:
-    """The window of one worker process.
+    """The flow-control window of one worker process.
 
     Attributes:
-        window: how many assignments may wait for their begin.
+        window: the most assignments that may be waiting for their handler to be called.
         is_limiting: the window, and not the slots, limited the last result of `free`.
     """
 
@@ -34,17 +33,17 @@ class Pace:
         self._cut_time = float("-inf")
 
     def free(self, free_slots: int, unbegun: int) -> int:
-        """How many more may come, of so many free slots, while so many wait for their begin."""
+        """How many more assignments to accept, given the free slots and the unstarted backlog."""
         left = max(0, self.window - unbegun)
         self.is_limiting = left < free_slots
         return min(free_slots, left)
 
     def portion(self) -> int:
-        """The least credit that is worth a shard's turn. A slot that is scarce never waits."""
+        """The smallest credit to offer a shard. It is 1 unless the window is the limit."""
         return max(1, self.window // PORTIONS) if self.is_limiting else 1
 
     def begun(self, waits: Sequence[float], now: float) -> None:
-        """Attempts have begun, so many seconds after their assignments came."""
+        """Adjusts the window. `waits` are the seconds from assignment to handler call."""
         if max(waits) > LATE:
             if now - self._cut_time >= CUT_EVERY:
                 self.window = max(min(WINDOW_MIN, self._slots), self.window // 2)

@@ -1,4 +1,4 @@
-"""When a stream's next heartbeat is due, and which leases it names. The time is an argument."""
+"""Decides when a stream's next heartbeat is due and which leases it lists. Reads no clock."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease, LeaseTable
 from tocsin.worker._reports import put_lease
 
-HEARTBEAT_EVERY = 0.8  # seconds at the latest; each side sends something at least every second
-NAME_AFTER = 0.25  # seconds until a heartbeat names a new lease, in case no Confirmed frame comes
-IDLE_NAMED_AFTER = 1 / 15  # part of its lease, after which it is named though it is not running
+HEARTBEAT_EVERY = 0.8  # maximum seconds; each side sends something at least every second
+NAME_AFTER = 0.25  # seconds before a new lease gets a heartbeat, in case no Confirmed frame comes
+# Fraction of a lease after which it is renewed even if its handler is idle.
+IDLE_NAMED_AFTER = 1 / 15
 
 
 class Progressing(Protocol):
@@ -26,7 +27,7 @@ class Heartbeats:
 
     def __init__(self, table: LeaseTable) -> None:
         self._table = table
-        self._new = deque(table.held())  # since the previous heartbeat
+        self._new = deque(table.held())  # leases assigned since the previous heartbeat
         self._every = HEARTBEAT_EVERY
         self._name_after = 0.0  # a leader that sends no Confirmed frames needs a heartbeat at once
         self._seq = 0
@@ -46,7 +47,7 @@ class Heartbeats:
         self._regular_time = -math.inf
 
     def due(self) -> float:
-        """Soon while a new lease is unconfirmed, and otherwise at the interval."""
+        """When the next heartbeat is due: soon if a lease is unconfirmed, else at the interval."""
         due, new = self._regular_time + self._every, self._new
         while new:
             if _awaits_confirmation(new[0]):
@@ -57,7 +58,7 @@ class Heartbeats:
     def next_frame(
         self, running: Mapping[Key, Progressing], now: float
     ) -> worker_pb2.Heartbeat | None:
-        """Names the held leases at the interval, and in between only unconfirmed ones, if any."""
+        """A regular heartbeat lists the held leases. An early one lists only unconfirmed leases."""
         self._any_time = now
         named = list(filter(_awaits_confirmation, self._new))
         self._new.clear()
@@ -82,6 +83,6 @@ def _awaits_confirmation(lease: Lease) -> bool:
 
 
 def _needs_renewal(lease: Lease, now: float) -> bool:
-    """A new lease whose handler has ended or not begun is left out: most end before long."""
+    """False for a recent lease whose handler is not running, as most of those end soon."""
     is_idle = lease.finished or (lease.confirmed and lease.begun is None)
     return not is_idle or now - lease.received >= lease.duration * IDLE_NAMED_AFTER

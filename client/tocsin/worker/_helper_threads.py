@@ -36,7 +36,7 @@ def install() -> None:
     """Wraps the two functions, once in a process."""
     start = threading.Thread.start
     submit: Callable[..., Any] = concurrent.futures.ThreadPoolExecutor.submit
-    # Its calls are pickled, and run where this module's state does not exist.
+    # An InterpreterPoolExecutor pickles its calls and runs them without this module's state.
     isolated = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
 
     @functools.wraps(start)

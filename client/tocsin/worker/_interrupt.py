@@ -1,7 +1,7 @@
-"""Raises in the thread of a handler that is to stop, for those who cannot ask now and then.
+"""Raises an exception in the thread of a handler that must stop but does not call `check`.
 
-The exception comes between two steps of Python code: a call that waits in the operating system or
-in C returns first. It comes once; after `close` it comes no more.
+The exception is raised between two bytecode instructions, so a blocking system call or C function
+returns first. It is raised at most once, and never after `close`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class _Withdrawn(BaseException):
 
 
 class Interrupt:
-    """For the calling thread, from now on until `close`."""
+    """Interrupts the thread that created it when the attempt must stop, until `close`."""
 
     def __init__(self, control: Control) -> None:
         self._thread = threading.get_ident()
@@ -38,7 +38,7 @@ class Interrupt:
                 _raise_in(self._thread, type(cause))
 
     def close(self) -> None:
-        """What the thread does next is not interrupted, also by what was on its way."""
+        """Ends interruption, and discards an exception that is pending but not raised yet."""
         with self._lock:
             was_raised, self._open = not self._open, False
         if was_raised:

@@ -1,13 +1,12 @@
-"""When this worker process may go on with an attempt, and when it must stop: pure, without a clock.
+"""Tracks when this worker may continue an attempt and when it must stop. Reads no clock.
 
-The worker asks with the time of CLOCK_BOOTTIME (seconds), which runs on while a process is stopped
-or a machine sleeps. The table errs to the safe side: a lease counts from when the acknowledged
-heartbeat was *sent*, less a margin, so this process stops before the leader gives the run away.
+Callers pass CLOCK_BOOTTIME in seconds, which advances while a process is stopped or the machine
+sleeps. Deadlines are conservative: a lease counts from when the acknowledged heartbeat was *sent*,
+less a margin, so this process stops before the leader reassigns the run.
 
 A new lease is unconfirmed: the leader may still release it without counting the attempt, so its
 handler must not start. Once confirmed, it has a deadline that each acknowledged heartbeat extends.
-
-The table renews, loses and forgets; it never starts, stops or reports anything itself.
+The table only keeps records. The session starts, stops and reports attempts.
 """
 
 from __future__ import annotations
@@ -19,14 +18,15 @@ from dataclasses import dataclass
 from itertools import compress
 
 CONFIRM_WITHIN = 2.0  # seconds that the leader waits for an assignment to be acknowledged
-START_WITHIN = 1.0  # seconds from its confirmation; an older assignment is never started
-PROOF_AGE_MAX = 1 / 3  # of a lease: the most that it may lose by counting from an earlier heartbeat
-MARGIN_MAX = 1.0  # seconds; a tenth of the lease if that is less
-_HEARTBEATS_KEPT = 256  # unacknowledged ones that are remembered; an ack that old renews nothing
+START_WITHIN = 1.0  # seconds after confirmation within which an attempt must start
+# How old the last proof of leadership may be, as a fraction of the lease; see `confirm`.
+PROOF_AGE_MAX = 1 / 3
+MARGIN_MAX = 1.0  # the safety margin in seconds; a tenth of the lease if that is less
+_HEARTBEATS_KEPT = 256  # unacknowledged heartbeats kept; an ack for an older one is ignored
 
 
-# What a lease is known by: its run and its token. An attempt's number can be granted again, a token
-# never. Each run needs one, and without names it is made and read several times as fast.
+# Identifies a lease by run and fencing token. Attempt numbers can be reused, but tokens cannot. A
+# plain tuple is several times faster than a named one.
 Key = tuple[str, int]
 
 
@@ -42,14 +42,14 @@ class Lease:
     """One lease of this process.
 
     Attributes:
-        duration: seconds that an acknowledged heartbeat renews it for.
-        received: when the assignment arrived; after that, when its confirmation did.
+        duration: seconds for which an acknowledged heartbeat renews it.
+        received: when the assignment arrived, or once confirmed, when the confirmation arrived.
         deadline: from then on the lease counts as lost, or is released if it has not started.
         timeout: attempt timeout in seconds; counts from `started`.
         begun: when its handler was called, or would have been; set on the handler's thread.
-        finished: the handler has ended, and its end is not acknowledged yet.
-        failed: it has ended without success.
-        dropped: it is over, and this process holds it no more.
+        finished: the handler has ended, and its report is not acknowledged yet.
+        failed: the attempt ended without success.
+        dropped: the lease was removed from the table.
         shard: the shard that granted it.
     """
 
@@ -94,8 +94,8 @@ class LeaseTable:
     def __init__(self) -> None:
         self._leases: dict[Key, Lease] = {}
         self._newest: dict[str, Lease] = {}  # by run
-        self.next_look = float("inf")  # no attempt must stop before it
-        self._sent: dict[int, tuple[float, Sequence[Key]]] = {}  # by heartbeat, oldest first
+        self.next_look = float("inf")  # no attempt needs to be stopped before this time
+        self._sent: dict[int, tuple[float, Sequence[Key]]] = {}  # by heartbeat number, oldest first
         self._proven = float("-inf")  # the session's node was still the leader at this time
 
     def __contains__(self, key: Key) -> bool:
@@ -105,20 +105,20 @@ class LeaseTable:
         return len(self._leases)
 
     def keys(self) -> KeysView[Key]:
-        """Of all leases, as they are at any time."""
+        """A live view of the keys of all leases."""
         return self._leases.keys()
 
     def get(self, key: Key) -> Lease | None:
         return self._leases.get(key)
 
     def held(self) -> list[Lease]:
-        """All leases, in the order of their assignment: for Hello and for heartbeats."""
+        """All leases, in the order of their assignment."""
         return list(self._leases.values())
 
     def assign(
         self, keys: Iterable[Key], attempt: int, *, duration: float, timeout: float, now: float
     ) -> list[Lease]:
-        """Takes assignments that have just arrived; they cannot start until confirmed."""
+        """Records new assignments. They cannot start until they are confirmed."""
         deadline = now + max(duration, CONFIRM_WITHIN)
         leases = [Lease(key, attempt, duration, timeout, now, deadline) for key in keys]
         for lease in leases:
@@ -128,7 +128,7 @@ class LeaseTable:
         return leases
 
     def older(self, keys: Iterable[Key]) -> list[Key]:
-        """The leases on the runs of new ones that a later token has ended."""
+        """The held leases that `keys` supersede: those on the same runs with lower tokens."""
         newest = self._newest
         return [
             key
@@ -142,7 +142,7 @@ class LeaseTable:
         return bool(self._newest) and not self._newest.keys().isdisjoint(runs)
 
     def start(self, leases: Sequence[Lease], now: float) -> list[bool]:
-        """Which of the attempts may start now; their attempt timeouts begin."""
+        """Returns whether each attempt may start now, and starts the timeouts of those that may."""
         may = [
             lease.confirmed
             and not lease.dropped
@@ -156,22 +156,22 @@ class LeaseTable:
         return may
 
     def watch(self, leases: Iterable[Lease], now: float) -> None:
-        """Takes in what timeouts attempts have that start now."""
+        """Schedules a check for the earliest timeout among attempts that start now."""
         self._look_by(now + min(map(_timeout, leases), default=float("inf")))
 
     def _look_by(self, stop_time: float) -> None:
         self.next_look = min(self.next_look, stop_time)
 
     def sent(self, seq: int, keys: Sequence[Key], now: float) -> None:
-        """A heartbeat that names these leases is about to be sent."""
+        """Records a heartbeat for these leases. Call it just before sending."""
         self._sent[seq] = (now, keys)
         while len(self._sent) > _HEARTBEATS_KEPT:
             del self._sent[next(iter(self._sent))]
 
     def acknowledged(self, seq: int) -> None:
-        """The leader confirmed a heartbeat: what it named is held from when it was sent.
+        """Renews the leases in an acknowledged heartbeat, counting from when it was sent.
 
-        A lease that `expired` has reported is not among them any more, so it is not revived.
+        A lease that `expired` reported as lost has left the table, so it is not revived.
         """
         found = self._sent.pop(seq, None)
         if found is None:
@@ -182,7 +182,7 @@ class LeaseTable:
             self._renew(key, sent)
 
     def proven(self, sent: float) -> None:
-        """A majority confirmed the leader after this time, when a heartbeat or Hello was sent."""
+        """Records that a majority confirmed the leader after `sent`, the time of a request."""
         self._proven = max(self._proven, sent)
 
     def confirm(self, leases: Iterable[Lease], now: float) -> bool:
@@ -207,28 +207,28 @@ class LeaseTable:
         return complete
 
     def kept(self, key: Key, duration: float, hello_sent: float) -> None:
-        """A new leader counts this lease from when Hello was sent."""
+        """Renews a lease that a new leader has kept, counting from when Hello was sent."""
         lease = self._leases.get(key)
         if lease is not None:
             lease.duration = duration
             self._renew(key, hello_sent)
 
     def new_stream(self) -> None:
-        """Heartbeats of an older stream are no longer answered."""
+        """Forgets the previous stream's heartbeats, which will never be acknowledged."""
         self._sent.clear()
         self._proven = float("-inf")
 
     def expired(self, now: float) -> list[tuple[Lease, End]]:
-        """The leases whose attempts must stop; each lost one is forgotten, so reported once.
+        """Returns the leases whose attempts must stop, each once, and drops the lost ones.
 
-        A timed out one stays held until its end is reported, so that the leader hears of it.
+        A lease that timed out stays held until its report has reached the leader.
         """
         ended: list[tuple[Lease, End]] = []
         if now < self.next_look:
             return ended
         for lease in list(self._leases.values()):
             if lease.finished:
-                continue  # whether its end comes too late is for the leader to say
+                continue  # the leader decides whether its report is too late
             if now >= lease.deadline:
                 ended.append((lease, End.LEASE_LOST))
                 self.drop(lease.key)
@@ -243,7 +243,7 @@ class LeaseTable:
         return min((lease.stop_time for lease in self._leases.values()), default=None)
 
     def drop(self, *keys: Key) -> None:
-        """These leases are over: reported and acknowledged, or lost as the leader says."""
+        """Removes leases that have ended: reported and acknowledged, or lost."""
         for key in keys:
             lease = self._leases.pop(key, None)
             if lease is None:

@@ -29,7 +29,7 @@ CONSOLE_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _FORMATTER = logging.Formatter(LOG_FORMAT)
 _STANDARD_FIELDS = frozenset(vars(logging.LogRecord("", 0, "", 0, "", (), None)))
 _OWN_LOGGERS = logging.getLogger("tocsin"), logging.getLogger("tocsin.worker")
-# Nobody disables this logger by name, so it shows that `disable_existing_loggers` was applied.
+# No configuration names this logger, so it is disabled only by `disable_existing_loggers`.
 _canary = logging.getLogger("tocsin.canary")
 _canary.disabled = any(logger.disabled for logger in _OWN_LOGGERS)
 

@@ -34,12 +34,12 @@ UPLOAD_EVERY_S = 0.5  # for a running attempt, unless a whole chunk is waiting
 TICK_S = 0.1
 RETRY_S = 1.0
 GIVE_UP_S = 600.0  # after the attempt has ended
-FLUSH_S = 10.0  # when the worker stops
+FLUSH_S = 10.0  # how long a stopping worker waits for uploads
 DISCOVER_EVERY_S = 30.0
 WARN_EVERY_S = 60.0
 TIMEOUT_S = 10.0
-UPLOADS_MAX = 4  # at a time
-LOGS_MAX = 20_000  # more than a worker has slots
+UPLOADS_MAX = 4  # concurrent uploads
+LOGS_MAX = 20_000  # logs kept at once; more than a worker has slots
 EXCERPT_BYTES = RESULT_BYTES_MAX - 2048  # of JSON; the rest is for a result's other fields
 
 log = logging.getLogger("tocsin.worker")
@@ -51,7 +51,7 @@ class _Log:
     spool: Spool
     due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
     ended: float | None = None
-    in_report: bool = True  # all of it was also offered to the report's excerpt
+    in_report: bool = True  # every byte was also offered to the output excerpt in the report
     rejected: bool = False
 
 
@@ -146,7 +146,7 @@ class Uploader:
             await pool.close()
 
     def _is_due(self, entry: _Log) -> bool:
-        """Also drops a log that needs no upload, or has waited too long."""
+        """Whether to upload a log now. Drops one that needs no upload or has waited too long."""
         now, spool = time.monotonic(), entry.spool
         if not (entry.lease.finished or self._closing):
             enough = CHUNK_BYTES if spool.sent else RESULT_BYTES_MAX

@@ -15,7 +15,7 @@ LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 class Output:
-    """The head and the tail of what was printed, in bounded memory. `log` receives all of it."""
+    """Keeps the head and tail of the output in bounded memory. `log` receives all of it."""
 
     def __init__(
         self,
@@ -52,14 +52,14 @@ class Output:
         return f"[... {left_out} bytes left out ...]\n{text}" if left_out else text
 
     def details(self, process: ProcessExit | None) -> AttemptDetails:
-        """What is stored of an attempt that did not succeed."""
+        """The details to store for an attempt that did not succeed."""
         text, left_out = self._text(len(self._head), len(self._tail))
         return AttemptDetails(output=text, output_truncated_bytes=left_out, process=process)
 
     def result(self, *, exit_code: int, **facts: object) -> dict[str, Any]:
-        """What is returned of a command, cut so that it fits into a result as JSON.
+        """Builds a command's result, with the output truncated to fit the result size limit.
 
-        Text may grow sixfold in JSON, so ever less is kept until it fits.
+        JSON escapes can make text six times larger, so it is cut repeatedly until it fits.
         """
         head, tail = len(self._head), len(self._tail)
         while True:

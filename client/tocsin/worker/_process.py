@@ -1,4 +1,4 @@
-"""Handlers in processes of their own, for work that holds the interpreter or must be killed.
+"""Runs handlers in child processes, for work that holds the GIL or may need to be killed.
 
     worker ── stop requests ──▶ child: the main thread runs the handler
            ◀── progress, checkpoints, secrets to mask, log records, outcome ──
@@ -59,14 +59,14 @@ Call = Callable[[Context], bytes]
 
 @dataclass(frozen=True, kw_only=True)
 class Work:
-    """What a child is to do; it travels pickled, functions by name.
+    """The work for a child process. It is pickled, so functions are passed by name.
 
     Attributes:
-        hooks: first, so that their modules can set up a framework before the handler is imported.
-        call: runs the handler and gives its result encoded.
-        failure: sorts what it raised into kind, message, whether to retry, and after how long.
-        interrupt: raise in the handler when it is to stop.
-        ends: when the attempt timeout is over, on `boottime`; None: the context counts nothing.
+        hooks: unpickled first, so their modules can set up a framework before the handler loads.
+        call: runs the handler and returns its encoded result.
+        failure: converts the handler's exception to the failure to report.
+        interrupt: raise an exception in the handler when it must stop.
+        ends: when the attempt times out, on `boottime`. None means no limit.
     """
 
     hooks: Hooks = field(default_factory=Hooks)
@@ -128,7 +128,7 @@ def _run_child(
     """Returns how the child ended, and its final message by kind."""
     preparation = multiprocessing.spawn.get_preparation_data(f"tocsin-{work.context.run}")
     preparation["authkey"] = bytes(preparation["authkey"])
-    # A control belongs to its process; the child makes its own.
+    # A `Control` cannot cross processes; the child creates its own.
     sent = replace(work, context=replace(work.context, control=cast("Control", None)))
     stdin = b"".join(map(pickle.dumps, (sys.path, preparation, sent)))
     flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
@@ -206,25 +206,25 @@ def _failed(kind: str, message: str, retryable: bool, retry_after: float | None)
 
 
 def _cause(name: str, message: str) -> ControlFlow:
-    """The cause of a stop by its name."""
+    """Rebuilds a stop exception from its class name."""
     kind = getattr(errors, name, LeaseLost)
     cause: ControlFlow = kind(message) if issubclass(kind, ControlFlow) else LeaseLost(message)
     return cause
 
 
 def _send(pipe: Connection, message: tuple[Any, ...]) -> None:
-    """Says something to the child, unless it does not listen: what is not heard is not waited for.
+    """Sends a message to the child without blocking, and drops it if the pipe is full.
 
-    A child that is frozen must not hold the thread that is to kill it.
+    A frozen child must not block the thread that has to kill it.
     """
-    with contextlib.suppress(OSError, ValueError):  # the child has gone, which shows soon
+    with contextlib.suppress(OSError, ValueError):  # the child has exited; the caller finds out
         room = select.poll()
         room.register(pipe, select.POLLOUT)
         if room.poll(0):
             pipe.send(message)
 
 
-# -- in the child ----------------------------------------------------------------------------------
+# In the child
 
 
 def main() -> None:
@@ -281,7 +281,7 @@ def _told(work: Work, error: BaseException) -> tuple[str, str, bool, float | Non
 
 
 class _ChildControl(Control):
-    """The stop switch on the child's side of the pipe."""
+    """The `Control` in the child process, which forwards its calls through the pipe."""
 
     def __init__(self, pipe: Connection, ends: float | None, secrets: Secrets) -> None:
         self._secrets = secrets
@@ -301,7 +301,7 @@ class _ChildControl(Control):
         return float("inf") if self._ends is None else max(0.0, self._ends - boottime())
 
     def send(self, message: tuple[Any, ...]) -> None:
-        # Where the worker has gone, `listen` notices.
+        # If the worker has exited, `listen` handles that.
         with self._send_lock, contextlib.suppress(OSError):
             self._pipe.send(message)
 

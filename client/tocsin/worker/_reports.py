@@ -1,4 +1,4 @@
-"""Gathers the reports of ended attempts into frames for one stream. The time is an argument."""
+"""Batches the reports of ended attempts into frames for one stream. Reads no clock."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease
 
-REPORTS_IN_FLIGHT_MAX = 8  # unanswered frames; behind more, heartbeats would wait too long
+REPORTS_IN_FLIGHT_MAX = 8  # unanswered frames; more would delay heartbeats too long
 REPORT_EVERY = 0.01  # seconds between two frames, unless the reports fill one
-REPORT_BEHIND = 0.1  # the same while a frame is unanswered, since the node is busy
-REPORT_BUSY = 0.25  # seconds that reports gather while more runs wait for their handlers
+REPORT_BEHIND = 0.1  # replaces REPORT_EVERY while a frame is unanswered, as the node is busy
+REPORT_BUSY = 0.25  # seconds to collect reports while other runs are waiting to start
 REPORT_BYTES_MAX = 1024 * 1024  # of one frame, far below the message limit
 BATCH_DEFAULT = 256  # items in one frame, if the leader names no limit
 
@@ -25,7 +25,7 @@ class Reports:
     """The reports that one stream has to send, or has sent without an answer.
 
     Args:
-        unacknowledged: the session's reports. All are sent again, and one that leaves it is not.
+        unacknowledged: the session's reports. A new stream resends those that are still in it.
 
     Attributes:
         uses_groups: whether the leader reads successes by column, and credit in the same frame.
@@ -36,7 +36,7 @@ class Reports:
         self.uses_groups = False
         self.batch_max = BATCH_DEFAULT
         self._unacknowledged = unacknowledged
-        self._unanswered: dict[int, list[Ended]] = {}  # by frame
+        self._unanswered: dict[int, list[Ended]] = {}  # by frame number
         self._seq = 0
         self._sent_time = -math.inf
         self._gathering_since = -math.inf
@@ -55,7 +55,7 @@ class Reports:
         return self._unanswered.pop(seq, ())
 
     def due(self, *, is_busy: bool) -> float:
-        """A lone report leaves at once, and those that follow gather for a moment."""
+        """When to send a frame. The first report goes at once, and later ones are batched."""
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
         if len(self.unsent) >= self.batch_max:
@@ -65,11 +65,11 @@ class Reports:
         return self._sent_time + (REPORT_BEHIND if self._unanswered else REPORT_EVERY)
 
     def next_frame(self, now: float) -> worker_pb2.Completions | None:
-        """None if all the remaining reports have become needless."""
+        """Builds the next frame. None if every unsent report has been acknowledged or dropped."""
         frame = worker_pb2.Completions(seq=self._seq + 1)
         unsent, unacknowledged = self.unsent, self._unacknowledged
         sent: list[Ended] = []
-        runs: list[str] = []  # of successes, with their tokens and results
+        runs: list[str] = []  # `runs`, `tokens` and `results` are the columns for successes
         tokens: list[int] = []
         results: list[bytes] = []
         size = 0

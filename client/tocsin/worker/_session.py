@@ -1,10 +1,9 @@
 """The worker's side of the session with one shard's leader: frames, credit, heartbeats, reports.
 
-Runs on an event loop of its own, so that user code that blocks cannot starve heartbeats; everything
-here happens on that loop unless it says otherwise. It knows leases and slots, and no handlers:
-starting and stopping an attempt is the worker's part. A report is kept until the leader has
-acknowledged it, over any number of reconnects; each stream has its own reader, so a frame of an
-older stream reaches nobody.
+The session has its own event loop, so that blocking user code cannot starve heartbeats. Methods run
+on that loop unless noted. It manages leases and slots; `Worker` calls the handlers. Credit is the
+number of further runs that the leader may assign. A report is kept across reconnects until the
+leader acknowledges it. Each stream has its own reader, so frames from older streams are ignored.
 """
 
 from __future__ import annotations
@@ -40,30 +39,30 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("tocsin.worker")
 
-REPORTS_WAITING_MAX = 1_000  # reports that have not left; with more to tell, it takes no more runs
-COALESCE = 0.02  # seconds between two credit frames
-COALESCE_LITTLE = 0.1  # the same while the leader knows of most of the room here
-STALL = 1.0  # seconds in which nothing here ran, after which leases are renewed at once
-ABORT_WITHIN = 8.0  # seconds that a second request to stop waits for handlers and acknowledgements
+REPORTS_WAITING_MAX = 1_000  # maximum unsent reports; at this many, the worker accepts no runs
+COALESCE = 0.02  # minimum seconds between two credit frames
+COALESCE_LITTLE = 0.1  # replaces COALESCE when the credit has grown by less than a quarter
+STALL = 1.0  # seconds that the loop may be blocked before leases are renewed immediately
+ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgements
 REPORT_WITHIN = 20.0  # seconds that a drained worker waits for a leader to take its last reports
-HELD_MAX = 10_000  # leases that a Hello may name, those with an unacknowledged end included
-GOODBYE_WITHIN = 1.0  # seconds that the node has to end the stream when all is done
+HELD_MAX = 10_000  # maximum leases in a Hello, including those with unacknowledged reports
+GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
 CROSSED_WITHIN = 0.25  # seconds that a run waits for a slot that has gone to another shard
-FEATURES = ("params", "fan-out")  # the optional parts of an assignment that it acts on
+FEATURES = ("params", "fan-out")  # optional assignment features that this worker supports
 
 
 class Attempt(Protocol):
-    """An attempt under way, as the session sees it."""
+    """The session's view of a running attempt."""
 
     progress: float  # 0 to 1
 
     def stop(self, cause: ControlFlow) -> object:
-        """Asks it to stop; may be asked again."""
+        """Asks the attempt to stop. May be called repeatedly."""
 
 
 @dataclass(frozen=True)
 class Identity:
-    """What a worker process says of itself in Hello."""
+    """The description of a worker process that is sent in Hello."""
 
     worker_id: str
     instance_id: str
@@ -76,13 +75,12 @@ class Identity:
 
 
 class Session:
-    """All that one worker process holds from one shard, and the stream to that shard's leader.
+    """The leases that a worker process holds from one shard, and the stream to that shard's leader.
 
     Args:
         worker: all sessions of this process.
-        start: begins attempts on assignments whose slots are free; the end of each must be told to
-            `ended`. Called on the session's loop.
-        clock: seconds on a clock that runs on while the process is stopped.
+        start: starts attempts, on the session's loop. The end of each must be passed to `ended`.
+        clock: seconds on a clock that advances while the process is stopped.
         lifetime: limits after which the session drains by itself.
     """
 
@@ -98,9 +96,9 @@ class Session:
         lifetime: Lifetime | None = None,
     ) -> None:
         self.table = LeaseTable()
-        self.welcomes = 0  # how often a leader has taken this worker in
+        self.welcomes = 0  # number of handshakes that a leader has accepted
         self.is_connected = False
-        self.share = Share()  # of the worker's free slots, if the cluster has shards
+        self.share = Share()  # this shard's part of the free slots, if the cluster has shards
         self._worker = worker
         self._shard = shard
         self._closed = False
@@ -112,19 +110,19 @@ class Session:
         self._running: dict[Key, Attempt] = {}
         self._unconfirmed: list[Assigned] = []
         self._waiting: deque[Assigned] = deque()  # confirmed, until a slot is free
-        self._unbegun: deque[Lease] = deque()  # running, as far as is known here
+        self._unbegun: deque[Lease] = deque()  # started, but the handler may not have been called
         self._unacknowledged: dict[Key, Ended] = {}
         self._checkpoints = Checkpoints()
-        self._lost: set[Key] = set()  # running, but over: the leader said so
-        self._forgotten_token = 0  # the highest of any started attempt that was ever lost
-        self._incarnation = ""  # of the cluster that all of this is about
-        self._void: set[Key] = set()  # running, and of an earlier incarnation: nobody is told
+        self._lost: set[Key] = set()  # attempts still running whose lease the leader has ended
+        self._forgotten_token = 0  # the highest token that was lost while its attempt was running
+        self._incarnation = ""  # the cluster incarnation that granted the current leases
+        self._void: set[Key] = set()  # attempts from an earlier incarnation; never reported
         self._drain_reason: str | None = None
-        self._drain_time: float | None = None  # when what still runs is stopped
+        self._drain_time: float | None = None  # when attempts that are still running get stopped
         self._abort_time: float | None = None
-        self._drained_since: float | None = None  # since when only reports are left
+        self._drained_since: float | None = None  # since when the drain only waits for acks
         self._wake = asyncio.Event()
-        self._awake = clock()  # when something here last ran
+        self._awake = clock()  # when the loop last ran, to detect stalls
         self._awake_monotonic = time.monotonic()
         self._begin_stream()
 
@@ -135,12 +133,12 @@ class Session:
         return [run for run, _ in list(self._running)]
 
     def pending(self) -> bool:
-        """Whether something is on its way that no handler is needed for, on the session's loop."""
+        """Whether there are unstarted assignments, or unacknowledged reports or checkpoints."""
         unstarted = self._unconfirmed or self._waiting
         return bool(self._unacknowledged or unstarted or self._checkpoints.pending)
 
     def drain(self, reason: str, until: float | None = None) -> None:
-        """Takes nothing more; `run` returns when all has ended and been acknowledged.
+        """Stops taking runs. `run` returns once all attempts have ended and been acknowledged.
 
         Without a leader, the last reports are dropped after `REPORT_WITHIN` seconds.
         """
@@ -151,17 +149,17 @@ class Session:
             self._worker.soon(self._release_waiting)
 
     def abort(self) -> None:
-        """As `drain`, and stops what is running; `run` returns within `ABORT_WITHIN` seconds."""
+        """Drains and stops running attempts. `run` returns within `ABORT_WITHIN` seconds."""
         self.drain("aborted")
         self._worker.soon(self._stop_all)
 
     # On the session's loop
 
     async def run(self) -> None:
-        """Finds the leader and serves, again and again, until drained.
+        """Connects to the leader and serves, reconnecting as needed, until drained.
 
         Raises:
-            ApiError: the cluster refuses this worker; dialling again cannot help.
+            ApiError: the cluster rejects this worker, so retrying cannot help.
         """
         if self._drain_reason is not None:
             return
@@ -174,7 +172,7 @@ class Session:
             self._unconfirmed.clear()
             deadlines.cancel()
             await asyncio.gather(deadlines, return_exceptions=True)
-            for attempt in self._running.values():  # nobody renews their leases any more
+            for attempt in self._running.values():  # their leases will not be renewed
                 attempt.stop(LeaseLost("the session has ended"))
             for key in list(self._checkpoints.pending):
                 self._checkpoints.finish(key, LeaseLost("the session has ended"))
@@ -185,7 +183,7 @@ class Session:
             )
 
     def ended(self, ends: Sequence[Ended]) -> None:
-        """Attempts are over, their slots are free, and this is what to tell the leader of them."""
+        """Frees the slots of attempts that have ended, and queues their reports."""
         running, unacknowledged = self._running, self._unacknowledged
         reported: list[Ended] = []
         is_usual = not (self._checkpoints.pending or self._void or self._lost)
@@ -205,7 +203,7 @@ class Session:
         self._wake_if_due()
 
     def _is_reported(self, key: Key, report: Report) -> bool:
-        """Whether the leader is to hear of the end of an attempt, which has just come."""
+        """Cleans up after an attempt, and returns whether to send its report."""
         if key in self._checkpoints.pending:
             self._checkpoints.finish(key, LeaseLost("the attempt has ended"))
         if key in self._void:
@@ -213,8 +211,8 @@ class Session:
             self._lost.discard(key)
             return False
         if key in self._lost and not isinstance(report, bytes):
-            # The leader has ended this lease itself. A result is sent all the same: whether it is
-            # too late is for the leader to say.
+            # The leader has already ended this lease, so a failure needs no report. A result is
+            # still sent, because the leader decides whether it is too late.
             self._lost.discard(key)
             return False
         return True
@@ -226,7 +224,7 @@ class Session:
         return len(self._running)
 
     def begin_sharing(self, pool: Pool) -> None:
-        """For home's session, once the cluster is known to have shards."""
+        """Called on the home shard's session once the cluster is known to have shards."""
         self._connection.pin(pool)
         if self.is_connected:
             self._join()
@@ -244,7 +242,7 @@ class Session:
             self._worker.balance()
 
     def taken_slots(self, now: float) -> int:
-        """Assignments that a shard fails to confirm give up their slots, like unused credit."""
+        """Counts the slots in use. Assignments that the shard is slow to confirm do not count."""
         taken, unconfirmed = len(self._running) + len(self._waiting), self._unconfirmed
         if not unconfirmed or now - unconfirmed[0][0].received < self.share.patience:
             return taken + len(unconfirmed)
@@ -260,7 +258,7 @@ class Session:
             self._start_waiting()
 
     def supersede(self, keys: Collection[Key]) -> None:
-        """Ends the leases for whose runs these are later tokens."""
+        """Ends the held leases on the same runs as `keys` that have lower tokens."""
         if self.table.has_any(map(itemgetter(0), keys)):
             for older in self.table.older(keys):
                 self._lose(older)
@@ -282,14 +280,14 @@ class Session:
             await self._pause(self._connection.failed(failure))
 
     async def _pause(self, seconds: float) -> None:
-        """Waits before dialling again; shorter if meanwhile there is nothing left to do."""
+        """Waits before dialling again. Returns early if the drain completes."""
         until = self._clock() + seconds
         while not self._is_done() and (left := until - self._clock()) > 0:
             self._wake.clear()
             await self._woken(min(left, TICK))
 
     async def _converse(self) -> Failure | None:
-        """One stream, from Hello to its end. Returns how it failed; None if all is done."""
+        """Runs one stream from Hello to its end. Returns its failure, or None once drained."""
         self._begin_stream()
         hello = self._hello()
         handshake = await self._connection.dial(hello)
@@ -317,7 +315,7 @@ class Session:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        for task in tasks:  # in this order: what the node said counts more than a failed write
+        for task in tasks:  # in this order, so that the node's error wins over a failed write
             if task in done:
                 error = task.exception()
                 if error is None:
@@ -328,7 +326,7 @@ class Session:
         raise AssertionError("no stream task has finished")
 
     def _begin_stream(self) -> None:
-        """Forgets what belonged to the stream before: numbers, and what was sent on it."""
+        """Resets the per-stream state: sequence numbers and the record of what was sent."""
         self.table.new_stream()
         self._checkpoints.new_stream()
         self._heartbeats = Heartbeats(self.table)
@@ -336,7 +334,7 @@ class Session:
         self._assign_seq = 0
         self._credit: tuple[int, int] | None = None  # slots and sequence, as last sent
         self._credit_sent = float("-inf")
-        self._looks_at = float("-inf")  # when the writer looks again by itself, while it sleeps
+        self._looks_at = float("-inf")  # when the sleeping writer will wake up by itself
         self._drain_sent = False
         self._has_backlog = False
 
@@ -361,12 +359,13 @@ class Session:
         )
 
     def _to_be_kept(self) -> list[worker_pb2.Lease]:
-        """The leases that the next leader may hold open for this process.
+        """The leases to list in Hello, so that the next leader keeps them.
 
-        Among them are those given up here for want of a leader, until their end is acknowledged. An
-        assignment that is not named is taken for one that never arrived, and for no attempt.
+        This includes leases that expired here while there was no leader, until their reports are
+        acknowledged. The leader assumes that an unlisted assignment never arrived, and does not
+        count it as an attempt.
         """
-        said = self.table.keys() | self._lost | self._void  # or known by it to be over
+        said = self.table.keys() | self._lost | self._void  # listed below, or known to have ended
         given_up = [
             worker_pb2.Lease(run=run, fencing_token=token)
             for run, token in {**self._running, **self._unacknowledged}
@@ -394,10 +393,10 @@ class Session:
         self._start_confirmed()
 
     def _start_anew(self) -> None:
-        """The cluster was restored from a backup, or is another one: what is held here is void.
+        """Discards all leases and reports, because the cluster was restored or recreated.
 
-        A token of the cluster before may even be somebody else's in this one, so no report of it
-        is sent any more.
+        The new incarnation may have granted the same tokens to other workers, so old ones must
+        never be reported.
         """
         log.warning(
             "the cluster was restored or recreated: stopping %d attempts, dropping %d reports",
@@ -454,7 +453,7 @@ class Session:
             self._take_backlog(ready=frame.backlog.ready)
         elif kind == "shards":
             self._worker.listed(self._shard, frame.shards)
-        # A kind of frame that is newer than this library is no reason to give up the session.
+        # Unknown kinds of frame, from a newer node, are ignored.
 
     def _take_assignments(self, frame: worker_pb2.Assignments) -> None:
         now = self._clock()
@@ -462,7 +461,7 @@ class Session:
         for item in frame.items:
             self._hold(Terms(item), [item.lease.run], [item.payload], now)
         for group in frame.groups:
-            # By slices, since to walk through a list of a message costs a call for each item.
+            # Slice the repeated fields, because iterating over one costs a call per item.
             runs = group.runs[: len(group.job_uids)]
             payloads = group.payloads[:] or [b""] * len(runs)
             self._hold(Terms(group.common, group), runs, payloads, now)
@@ -494,7 +493,7 @@ class Session:
         for known in (self.table.keys(), self._running.keys(), self._unacknowledged.keys()):
             for key in known & indexes.keys():
                 del indexes[key]
-        for older in self.table.older(indexes):  # which a later token for the same run has ended
+        for older in self.table.older(indexes):  # superseded by the new token
             self._lose(older)
         leases = self.table.assign(
             indexes, terms.attempt, duration=terms.duration, timeout=timeouts[0], now=now
@@ -563,16 +562,16 @@ class Session:
             seconds = _convert.seconds(drain.deadline)
             within, until = f" within {seconds:g} s", self._clock() + seconds
         log.info("the cluster asked this worker to drain%s: %s", within, drain.reason)
-        self._drain_sent = False  # the leader waits for an answer to each
+        self._drain_sent = False  # the leader expects a reply to every drain request
         self._worker.drain(drain.reason, until)
         self.wake_up()
 
     # Writing
 
     async def _write(self, stream: SessionStream) -> Failure | None:
-        """Sends whatever is due, most urgent first. Returns None when all is done."""
+        """Sends due frames, most urgent first. Returns None once the worker is drained."""
         while True:
-            self._stop_overdue()  # before anything is reported, also after a long sleep
+            self._stop_overdue()  # before sending reports, in case the process was suspended
             frame = self._next_frame()
             if frame is not None:
                 await stream.write(frame)
@@ -602,7 +601,7 @@ class Session:
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
             if self._reports.uses_groups and self._credit != self._current_credit():
-                # A frame more costs both sides what several runs do.
+                # Attach the credit, because a separate frame costs as much as several runs.
                 reports.credit.CopyFrom(self._new_credit(now))
             return worker_pb2.SessionRequest(completions=reports)
         if self._checkpoints.pending and self._checkpoints.has_unsent():
@@ -662,13 +661,13 @@ class Session:
         return self._credit_sent + COALESCE
 
     def _current_credit(self) -> tuple[int, int]:
-        """Free slots, and the newest assignments that they already account for."""
+        """The free slots, and the number of the last assignment frame that they account for."""
         if self._drain_reason is not None:
             return 0, self._assign_seq
         taken = len(self._running) + len(self._waiting) + len(self._unconfirmed)
-        # What ended but is not acknowledged yet takes no slot, and still has to be named.
+        # An unacknowledged report takes no slot, but its lease must still fit in a Hello.
         nameable = HELD_MAX - taken - len(self._unacknowledged)
-        # A leader that is behind with reports would have to hear of each in heartbeats as well.
+        # Take fewer runs while reports pile up, since their leases also need heartbeats.
         tellable = REPORTS_WAITING_MAX - len(self._reports.unsent)
         if self._worker.sharing is not None:
             return max(0, min(self.share.credit, nameable, tellable)), self._assign_seq
@@ -677,15 +676,16 @@ class Session:
         return self._worker.pace.free(free, unbegun), self._assign_seq
 
     def count_unbegun(self) -> int:
-        """Counts the started attempts from the first whose handler has not been called yet.
+        """Counts the started attempts whose handlers have not been called yet.
 
-        The pace learns how long the ones before it have waited.
+        It stops checking at the first such attempt, and passes the waiting times of earlier ones to
+        the flow-control window.
         """
         unbegun = self._unbegun
         waits: list[float] = []
         while unbegun:
             lease = unbegun[0]
-            begun = lease.begun  # once, since another thread sets it
+            begun = lease.begun  # read once, because another thread sets it
             if begun is not None:
                 waits.append(begun - lease.received)
             elif not lease.finished:
@@ -698,7 +698,7 @@ class Session:
     # Attempts
 
     def _notice_stall(self) -> None:
-        """After a stall, asks the leader which leases still count."""
+        """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
         now = self._clock()
         if now - self._awake > STALL:
             self._tell_of_stall(now)
@@ -710,7 +710,7 @@ class Session:
         self.wake_up()
 
     def _tell_of_stall(self, now: float) -> None:
-        """Says for how long nothing here ran, and what of it the machine slept."""
+        """Logs how long the loop was blocked, and whether the machine was suspended."""
         slept = now - self._awake - (time.monotonic() - self._awake_monotonic)
         why = (
             "the machine was suspended"
@@ -760,7 +760,7 @@ class Session:
             leases += compress(found, may_start)
             if not all(may_start):
                 for lease, may in zip(found, may_start, strict=True):
-                    if not (may or lease.dropped):  # else it was lost while it waited
+                    if not (may or lease.dropped):  # a dropped lease needs no release
                         self._release(lease)
         if not started:
             return
@@ -785,7 +785,7 @@ class Session:
         self.wake_up()
 
     def _release_crossed(self, now: float) -> None:
-        """Returns confirmed runs that have found no slot, because their credit was withdrawn."""
+        """Releases confirmed runs that have no slot, because their credit was withdrawn."""
         waiting = self._waiting
         while waiting and now - waiting[0][0].received > CROSSED_WITHIN:
             lease = waiting.popleft()[0]
@@ -801,7 +801,7 @@ class Session:
         self._reports.add([end], self._clock())
 
     def _lose(self, key: Key) -> None:
-        """The leader says that this lease is over."""
+        """Drops a lease that the leader has ended, and stops its attempt."""
         self.table.drop(key)
         self._checkpoints.finish(key, LeaseLost("the leader has ended the lease"))
         attempt = self._running.get(key)
@@ -830,7 +830,7 @@ class Session:
             self._release(self._waiting.popleft()[0])
 
     def _stop_drained(self) -> None:
-        """Stops what a drain has given no more time to."""
+        """Stops the running attempts once the drain deadline has passed."""
         late = self._drain_time is not None and self._clock() >= self._drain_time
         if late and self._abort_time is None:
             if self._running or self._shard == HOME:
@@ -846,7 +846,7 @@ class Session:
     # Clocks
 
     async def _watch_deadlines(self) -> None:
-        """Stops attempts in time, connected or not."""
+        """Stops overdue attempts, whether or not the session is connected."""
         while True:
             self._notice_stall()
             self._stop_overdue()
@@ -870,9 +870,9 @@ class Session:
         return not self._unacknowledged or alone >= REPORT_WITHIN
 
     def _wake_if_due(self) -> None:
-        """Has the writer look for what to send, unless it will in time by itself.
+        """Wakes the writer, unless it will wake up in time by itself.
 
-        Each look costs a turn of the loop, and many runs begin and end between two frames.
+        Each wake-up costs a loop iteration, and many runs start and end between two frames.
         """
         if self._drain_reason is not None or self._next_due() < self._looks_at:
             self.wake_up()

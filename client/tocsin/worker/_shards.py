@@ -1,7 +1,7 @@
 """The sessions of one worker process: one with each shard, sharing the worker's slots.
 
-The session with home always exists, and is the only one in a cluster without shards. Each session
-keeps its own leases, tokens and reports. They share the slots, the drain and the list of shards.
+The session with the home shard always exists, and is the only one in a cluster without shards. Each
+session keeps its own leases, tokens and reports. They share the slots, drain and list of shards.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class ShardSessions:
         return sum(session.running_count for session in self._sessions.values())
 
     def is_drained(self) -> bool:
-        """Sessions end together, so that any shard can still shorten a drain."""
+        """Whether all are drained. They end together, so any shard can still shorten the drain."""
         drained = [session.is_drained() for session in self._sessions.values()]
         return all(drained)
 
@@ -200,7 +200,7 @@ class ShardSessions:
     # The list of shards
 
     def listed(self, source: int, shards: worker_pb2.Shards) -> None:
-        """Follows a shard's list. Only home's is certain to be current, also after a restore."""
+        """Applies a shard's list of shards. Only the home shard's list is sure to be current."""
         if source == HOME:
             self._known_at_home = set(shards.active)
             self._removed.clear()
@@ -281,7 +281,8 @@ class ShardSessions:
             await asyncio.sleep(ASK_AFTER)
             if self.welcomes or self.sharing is not None:
                 return
-            # On home's connection, an answer would keep a failing session from replacing it.
+            # Use a new pool. A reply on the home session's connection would make that connection
+            # look healthy, and the failing session would never replace it.
             pool = self._new_pool()
             pool.tells = False
             try:
@@ -293,7 +294,7 @@ class ShardSessions:
 
 
 async def _active_shards(pool: Pool) -> list[int]:
-    """Empty if no node answers."""
+    """The IDs of the active shards. Empty if no node answers."""
     try:
         return [shard.id for shard in (await pool.directory()).shards]
     except ApiError:

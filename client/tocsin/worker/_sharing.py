@@ -12,11 +12,12 @@ import math
 from dataclasses import dataclass
 
 # All in seconds.
-TURN = 0.1  # for which newly freed slots go to the same shard
-GRACE = 0.05  # of backlog before idle credit is withdrawn; other shards' runs may be on their way
-PATIENCE = 0.5  # for which a shard with a backlog may leave its credit unused
-PATIENCE_MAX = 4.0  # for a shard whose assignments keep arriving after that
-UNEVEN_MAX = 0.25  # for which idle credit may be spread unevenly
+TURN = 0.1  # how long newly freed slots go to the same shard
+# How long idle shards keep their credit once another has a backlog; their runs may be on the way.
+GRACE = 0.05
+PATIENCE = 0.5  # how long a shard with a backlog may leave its credit unused
+PATIENCE_MAX = 4.0  # the limit to which PATIENCE grows for a shard whose assignments arrive late
+UNEVEN_MAX = 0.25  # how long idle credit may stay unevenly spread
 
 
 @dataclass(slots=True, eq=False)
@@ -34,7 +35,7 @@ class Share:
     backlog_since: float | None = None
     turn: int = 0  # the lowest is next
     offered: float = 0.0  # when the wait for its credit to be used began
-    used: bool = False  # since then
+    used: bool = False  # it has assigned a run since `offered`
     patience: float = PATIENCE
     late: bool = False
     silent: bool = False
@@ -44,7 +45,7 @@ class Sharing:
     """The shares of the shards to which a worker is connected. Call `balance` after any change.
 
     Args:
-        seed: chooses where slots rest that cannot be divided evenly, so that workers differ.
+        seed: chooses which shards get the remainder of an uneven division, so that workers differ.
 
     Attributes:
         next_time: when to call `balance` again, even if nothing changes.
@@ -75,7 +76,7 @@ class Sharing:
             share.used = share.late = False
 
     def assigned(self, share: Share, count: int, now: float) -> None:
-        """Counts assignments, which exceed the credit if they crossed its withdrawal."""
+        """Counts assignments. They can exceed credit that was withdrawn while they were sent."""
         if share.late and not share.credit:
             share.patience = min(1.5 * share.patience, PATIENCE_MAX)
         elif share.credit and (share.backlog_since is None or now - share.offered < PATIENCE):

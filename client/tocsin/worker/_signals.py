@@ -28,7 +28,7 @@ def reset_in_children() -> Iterator[None]:
 
 
 def _block() -> None:
-    """A signal can arrive before the child has run any Python code."""
+    """Blocks the signals during a fork, as one could arrive before the child resets them."""
     _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS) if _serving else None
 
 

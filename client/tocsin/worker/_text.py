@@ -1,7 +1,7 @@
-"""Text from outside, made fit to be sent: protobuf takes only what UTF-8 can encode.
+"""Makes arbitrary text safe to send. Protobuf accepts only text that UTF-8 can encode.
 
-A file name that is not UTF-8, as the operating system gives it, holds lone surrogates, and so does
-the text of an error about that file. Nothing here raises, whatever it is given.
+Python decodes a file name that is not UTF-8 to lone surrogates, which then also appear in error
+messages. The functions here never raise.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def text_of(value: object) -> str:
     """`str(value)`, encodable and with secrets masked, or a note in its place if that raises."""
     try:
         return revealed.mask(encodable(str(value)))
-    except BaseException as error:  # code of the user's, which may raise anything
+    except BaseException as error:  # `__str__` is user code, which may raise anything
         return encodable(
             f"(no text: str() of {type(value).__qualname__} raised {type(error).__qualname__})"
         )

@@ -1,9 +1,8 @@
 """A worker: takes runs from the leader, calls the handlers, and reports how each attempt ended.
 
-Async handlers run on the loop of whoever serves; plain ones run on reused threads. The
-session with the leader has a thread and a loop of its own (`_session`), so user code that blocks
-cannot starve heartbeats. The worker decides nothing about a run: whether a report still counts, and
-whether there is another attempt, is for the cluster to say.
+Async handlers run on the loop that calls `serve`, and plain ones on reused threads. The session
+with the leader (`_session`) has its own thread and loop, so blocking user code cannot starve
+heartbeats. The cluster, not the worker, decides whether a report is valid and whether to retry.
 """
 
 from __future__ import annotations
@@ -60,9 +59,9 @@ __all__ = ["Retry", "Worker"]
 log = logging.getLogger("tocsin.worker")
 
 _HANDLER_NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
-GC_DEFAULT = (700, 10, 10)  # of an interpreter whose thresholds nobody has set
-GC_ALLOCATIONS = 50_000  # net, between two collections, while `Worker.run` serves
-GRACE = timedelta(seconds=10)  # from being told to stop to being killed, for handlers in processes
+GC_DEFAULT = (700, 10, 10)  # CPython's default garbage collection thresholds
+GC_ALLOCATIONS = 50_000  # net allocations between two collections during `Worker.run`
+GRACE = timedelta(seconds=10)  # from a stop request to SIGKILL, for handlers in processes
 
 Executor = Literal["thread", "process"]
 _Function = Callable[..., Any]
@@ -151,7 +150,7 @@ class Worker(Application):
         self._handlers: dict[str, Handler] = {}
         self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._begun: Handover[list[Attempt]] | None = None  # to the loop where async handlers run
+        self._begun: Handover[list[Attempt]] | None = None  # passes attempts to the async loop
         self._host: Host | None = None
         self._clock = boottime
         self._setting = Setting()
@@ -397,7 +396,7 @@ class Worker(Application):
         setting: Setting | None = None,
         logs: Uploader | None = None,
     ) -> ShardSessions:
-        """A session that the caller runs; async handlers run on the calling loop."""
+        """Creates the sessions for the caller to run. Async handlers run on the calling loop."""
         if self._session is not None:
             raise RuntimeError("this worker is already running")
         if not self._handlers:
@@ -421,7 +420,7 @@ class Worker(Application):
         identity = self._identity()
         session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
-        # To hand over lists costs a run less than to hand over each for itself.
+        # Passing lists is cheaper per run than passing each report separately.
         ends: Handover[list[Ended]] = Handover(
             session.soon, lambda some: session.ended(list(itertools.chain(*some)))
         )
@@ -497,18 +496,18 @@ class Worker(Application):
             else:
                 finished.set_exception(error)
 
-        with contextlib.suppress(RuntimeError):  # the caller's loop is closed: nobody waits
+        with contextlib.suppress(RuntimeError):  # the caller's loop is closed
             finished.get_loop().call_soon_threadsafe(finish)
 
     # Attempts
 
     def _start(self, assigned: Sequence[Assigned]) -> list[Attempt]:
-        """Begins attempts, on the session's loop; every way one can end leads to one report."""
+        """Starts attempts, on the session's loop. Each produces exactly one report."""
         assert self._host is not None, "only a session starts attempts"
         assert self._begun is not None, "only a session starts attempts"
         host = self._host
         attempts: list[Attempt] = []
-        calls: list[Attempt] = []  # of async handlers
+        calls: list[Attempt] = []  # attempts of async handlers
         blocking: list[Attempt] = []
         for each in assigned:
             name = each[1].handlers[each[3]]
@@ -531,7 +530,7 @@ class Worker(Application):
 
 
 def _check_encodable(name: str, text: str) -> None:
-    """Refused here, where it can be mended, rather than when the worker greets the leader."""
+    """Rejects text that UTF-8 cannot encode, which would otherwise fail in the handshake."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -540,9 +539,10 @@ def _check_encodable(name: str, text: str) -> None:
 
 @contextlib.contextmanager
 def _seldom_collecting() -> Iterator[None]:
-    """Every run makes some objects that live until its report is acknowledged.
+    """Raises the garbage collector's threshold, unless the program has changed it.
 
-    At the default threshold, thousands of runs under way are walked through over and over.
+    Each run's objects live until its report is acknowledged. At the default threshold, the
+    collector would scan thousands of active runs repeatedly.
     """
     before = gc.get_threshold()
     if before != GC_DEFAULT:
