@@ -7,8 +7,8 @@ import time
 from tests.scheduler_sim.simulation import Violation, play
 
 
-def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.scheduler_sim", description=__doc__)
+def main(play, package, description):
+    parser = argparse.ArgumentParser(prog=f"python -m {package}", description=description)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=2_000, help="how many seeds")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one seed")
@@ -34,4 +34,4 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(play, __package__, __doc__))

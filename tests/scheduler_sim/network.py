@@ -10,7 +10,8 @@ from types import SimpleNamespace
 
 import grpc
 
-from tocsin._transport.channel import Pool
+from tocsin._transport.channel import Nodes, Pool
+from tocsin._transport.credentials import Credentials
 from tocsin_node.embedded import wire
 
 LATENCY = 0.002
@@ -115,14 +116,19 @@ class Connection:
 class Endpoint:
     """The network as one process sees it."""
 
-    def __init__(self, sim, loop):
+    def __init__(self, sim, loop, token=""):
         self.sim = sim
         self.loop = loop
+        self.token = token
         self.cut_off = False  # new connections get no response
         self.on_connect = None  # a fault that strikes each new connection
 
-    def pool(self):
-        return Pool(self.sim.cluster.addresses, dial=self.dial)
+    def pool(self, token="", addresses=None):
+        nodes = addresses or self.sim.cluster.addresses
+        if token := token or self.token:
+            credentials = Credentials(self.sim.config.cluster_id, nodes, "", token)
+            nodes = Nodes(nodes, credentials=SimpleNamespace(current=lambda: credentials))
+        return Pool(nodes, dial=self.dial)
 
     def dial(self, address):
         return _Channel(self, address)

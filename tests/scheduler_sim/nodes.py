@@ -1,51 +1,43 @@
 """Three real servers, each on a loop of its own."""
 
-import functools
 import math
 
 from tests.scheduler_sim.consensus import SlowEngine, SlowLog
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Host, Loop
 from tocsin_node.clock import SharedClock
-from tocsin_node.embedded import cluster as embedded
 from tocsin_node.embedded.wire import Port
 from tocsin_node.server import Server
-
-_config = functools.cache(lambda: embedded._config(3))
 
 
 class Node:
     """One life of a node."""
 
-    def __init__(self, sim, log, node_id):
+    def __init__(self, sim, log, node_id, host=None):
         self.id = node_id
         self.loop = Loop(sim)
         self.endpoint = Endpoint(sim, self.loop)
         self.dead = False
         self.silent = False  # its machine is gone too, so nothing refuses connections
         self.server = Server(
-            _config(),
+            sim.config,
             node_id,
             on_fatal=sim.crashed,
-            clock=SharedClock(Host(sim.world)),
+            clock=SharedClock(host or Host(sim.world)),
             make_engine=lambda replica: SlowEngine(log, node_id, replica, self.loop),
             dial=self.endpoint.dial,
         )
         self.group = self.server.group
         self.port = Port(self.server.interceptor)
         self.server.register(self.port)
-        self.group.replica.subscribe(sim.history.applied)
-        log.up[node_id] = self.group.engine
-        log.announce(self.group.engine)
-        self.loop.call_soon(self.group.leadership.start)
 
 
 class Cluster:
     def __init__(self, sim):
         self._sim = sim
-        self.addresses = dict(_config().api_addresses())
+        self.addresses = dict(sim.config.api_addresses())
         self.log = SlowLog(sim, list(self.addresses))
-        self.nodes = {node_id: Node(sim, self.log, node_id) for node_id in self.addresses}
+        self.nodes = {node_id: self._start(node_id) for node_id in self.addresses}
         self._ids = {address: node_id for node_id, address in self.addresses.items()}
         self._elect()
 
@@ -70,8 +62,17 @@ class Cluster:
                 connection.reset()
         self._sim.later(restart_after, self._restart, node.id)
 
+    def _start(self, node_id):
+        node = Node(self._sim, self.log, node_id)
+        node.group.replica.subscribe(self._sim.history.applied)
+        self.log.up[node_id] = node.group.engine
+        self.log.announce(node.group.engine)
+        node.loop.call_soon(node.group.leadership.start)
+        node.loop.call_soon(node.server.guard.start)
+        return node
+
     def _restart(self, node_id):
-        self.nodes[node_id] = Node(self._sim, self.log, node_id)
+        self.nodes[node_id] = self._start(node_id)
 
     def _elect(self):
         awake = [node for node in self.nodes.values() if not node.loop.frozen]

@@ -1,6 +1,7 @@
 """Plays one seed: actions and faults for some seconds, then calm until all checks are satisfied."""
 
 import contextlib
+import functools
 import itertools
 import logging
 import random
@@ -17,6 +18,7 @@ from tests.scheduler_sim.process import Host, Loop, isolated
 from tests.sim.loop import World
 from tocsin.client import AsyncClient
 from tocsin.errors import AlreadyExists, Conflict, FailedPrecondition, NotFound
+from tocsin_node.embedded import cluster as embedded
 from tocsin_node.leader import self_check
 from tocsin_node.schedule import use_packaged_zones
 
@@ -25,6 +27,8 @@ RECOVER_WITHIN = 60.0
 TICK = 0.5
 # Concurrent actions cause these. Any other error of a request is a violation.
 REFUSALS = (AlreadyExists, Conflict, FailedPrecondition, NotFound)
+
+_config = functools.cache(lambda: embedded._config(3))
 
 
 class Violation(AssertionError):
@@ -38,20 +42,14 @@ def play(seed, *, checks=CHECKS, script=None, verbose=False):
         script: takes the place of the random steps; it gets the simulation when workers are ready.
         verbose: print the trace, with the log lines of nodes and workers.
     """
-    use_packaged_zones()
-    sim = Simulation(seed, checks, verbose)
-    quick_self_check = mock.patch.object(self_check, "PAUSE_S", SELF_CHECK_PAUSE)
-    with isolated(sim.world, seed), quick_self_check, _logging_to(sim):
-        try:
-            sim.start()
-            (script or Simulation.random_steps)(sim)
-            sim.recover()
-        finally:
-            sim.close()
-    return sim
+    with mock.patch.object(self_check, "PAUSE_S", SELF_CHECK_PAUSE):
+        return Simulation(seed, checks, verbose).play(script)
 
 
 class Simulation:
+    package = "tests.scheduler_sim"  # replays a seed
+    history_type = History
+
     def __init__(self, seed, checks, verbose):
         self.seed = seed
         self.verbose = verbose
@@ -60,7 +58,8 @@ class Simulation:
         self.number = itertools.count(1).__next__
         self.trace = []
         self.loops, self.workers, self.connections = [], [], {}
-        self.history = History(self)
+        self.config = _config()
+        self.history = self.history_type(self)
         self.faulty = True
         self.behaviours = [workers.succeed]
         self._checks = [check(self) for check in checks]
@@ -133,11 +132,22 @@ class Simulation:
         if self._failure is None:
             self._failure = Violation(
                 f"seed {self.seed} at {self.world.now:.3f} s: {message}\n"
-                f"replay: python -m tests.scheduler_sim --replay {self.seed}"
+                f"replay: python -m {self.package} --replay {self.seed}"
             )
             self._failure.__cause__ = cause
 
     # Phases
+
+    def play(self, script=None):
+        use_packaged_zones()
+        with isolated(self.world, self.seed), _logging_to(self):
+            try:
+                self.start()
+                (script or type(self).random_steps)(self)
+                self.recover()
+            finally:
+                self.close()
+        return self
 
     def start(self):
         self.cluster = Cluster(self)

@@ -17,16 +17,16 @@ HANDLERS = ("one", "two")
 class WorkerProcess:
     """As in a real worker, the session has one loop and the handlers have another."""
 
-    def __init__(self, sim, queues):
+    def __init__(self, sim, queues, *, host=None, slots=None, token=""):
         self.id = f"w{sim.number()}"
         self.queues = queues
-        self.host = "-".join(queues)  # the process that replaces it has the same
+        self.host = host or "-".join(queues)  # the process that replaces it has the same
         self.dead = False
         self.session = None
         self.session_loop, self.handler_loop = Loop(sim), Loop(sim)
-        self.endpoint = Endpoint(sim, self.session_loop)
+        self.endpoint = Endpoint(sim, self.session_loop, token)
         self._sim = sim
-        slots = sim.rng.choice((2, 4, 16))
+        slots = slots or sim.rng.choice((2, 4, 16))
         self.worker = Worker(queues=queues, slots=slots, worker_id=self.id, host=self.host)
         for name in HANDLERS:
             self.worker.add_handler(name, self._handler(name), raw=True)
@@ -51,6 +51,9 @@ class WorkerProcess:
             for connection in self.endpoint.connections():
                 connection.reset()
         self._sim.workers.remove(self)
+        self._replace()
+
+    def _replace(self):
         self._sim.later(self._sim.rng.uniform(0, 2), WorkerProcess, self._sim, self.queues)
 
     def _open(self):
