@@ -1,1 +1,1 @@
-"""The replicated log: one Raft group behind engine.Engine. Only this package knows the library."""
+"""The replicated log: one Raft group behind engine.Engine. Only this package uses PySyncObj."""

@@ -1,8 +1,7 @@
-"""Clock pings: what each member's wall clock says, and whether it is fit, asked once a second.
+"""Clock pings: each node asks its peers once a second for their wall time and fitness to lead.
 
-Every node asks every other over their link. The answer carries the other's wall time; half the
-round trip, measured on this node's steady clock, is added to it. What follows from that is not
-decided here but by the node's clock (cluster_time.py), to which leaders' heartbeats go as well.
+The round trip is measured on this node's monotonic clock. The measurements, and the cluster time in
+the leader's heartbeats, are passed to the `NodeClock`, which interprets them.
 """
 
 from __future__ import annotations
@@ -15,16 +14,16 @@ from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
 PERIOD_MS = 1_000
-# Until a member has answered, it is asked more often: a new cluster waits for it.
+# Ping period until a member first answers. It is shorter because a new cluster waits for this.
 EAGER_PERIOD_MS = 100
-# What a member said of itself counts for so long.
+# How long a member's reported fitness stays valid.
 FRESH_MS = 5_000
-# The one reason against leading that the Raft layer knows by itself.
+# The reason that a node reports when low disk space makes it unfit to lead.
 DISK_LOW = "its disk is low on space (see raft.disk_min_free)"
 
 
 class NodeClock(Protocol):
-    """What the Raft layer asks of, and tells, this node's clock and time zone database."""
+    """The Raft layer's interface to this node's clock and time zone database."""
 
     @property
     def tzdata(self) -> str: ...
@@ -33,28 +32,28 @@ class NodeClock(Protocol):
     def wall_ms(self) -> int: ...
 
     def heartbeat_ms(self) -> int | None:
-        """Cluster time, which a leader tells with each heartbeat; None if it does not know it."""
+        """The cluster time that a leader sends with each heartbeat; None if it is unknown."""
 
     def heard(self, cluster_ms: int) -> None:
-        """A leader's heartbeat has come."""
+        """Records the cluster time from a leader's heartbeat."""
 
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
-        """A member has answered what its wall clock says."""
+        """Records a member's wall time from its reply to a clock ping."""
 
     def unfit(self) -> Sequence[str]:
         """Why this node should not lead; empty if it may."""
 
     def doubts(self, node_id: str, *, wall_ms: int | None, tzdata: str) -> str:
-        """Why another member should not lead, whatever it says of itself; empty if it may.
+        """This node's reason why another member should not lead; empty if there is none.
 
         Args:
-            wall_ms: what it says its wall time is, if it has just said so.
+            wall_ms: the wall time that the member has just reported, if any.
         """
 
 
 @dataclass(frozen=True)
 class Fitness:
-    """What a node says of itself: why it should not lead, if it should not, and its tzdata."""
+    """A node's own reasons why it should not lead, if any, and its tzdata version."""
 
     reasons: tuple[str, ...] = ()
     tzdata: str = ""
@@ -66,24 +65,22 @@ class Fitness:
 
 @dataclass(frozen=True)
 class Answer:
-    """A member's newest answer, and when it came."""
+    """A member's latest reported fitness, and when it arrived."""
 
     fitness: Fitness
     at_ms: int
 
 
 class Core(Protocol):
-    """What is asked of the Raft core."""
-
     def is_connected(self, node: Any) -> bool: ...
     def send(self, node: Any, message: Message) -> None: ...
 
 
 class ClockPings:
-    """One node's part in measuring clocks.
+    """Sends clock pings to peers, answers theirs, and keeps each peer's latest reply.
 
     Args:
-        fitness: what this node says of itself.
+        fitness: returns this node's own fitness, for its replies.
     """
 
     def __init__(
@@ -102,7 +99,7 @@ class ClockPings:
         self._answers: dict[str, Answer] = {}
 
     def tick(self) -> None:
-        """Asks whoever is to be asked by now; to be called often."""
+        """Pings each connected peer whose period has passed. Call it often."""
         now_ms = self._clock.elapsed_ms()
         for peer in self._members.peers:
             if not self._core.is_connected(peer):
@@ -134,13 +131,13 @@ class ClockPings:
         now_ms = self._clock.elapsed_ms()
         round_trip_ms = now_ms - message["sent"]
         if round_trip_ms < 0:
-            return  # It answers a process that was here before.
+            return  # The ping was sent by an earlier process of this node.
         fitness = Fitness(tuple(message["unfit"]), message["tzdata"])
         self._answers[node.id] = Answer(fitness, now_ms)
         self._clock.measured(node.id, wall_ms=message["wall"], round_trip_ms=round_trip_ms)
 
     def of(self, node: Any) -> Fitness | None:
-        """What a member said of itself lately; None if it has said nothing."""
+        """A member's reported fitness; None if it has not replied within `FRESH_MS`."""
         answer = self._answers.get(node.id)
         if answer is None or self._clock.elapsed_ms() - answer.at_ms > FRESH_MS:
             return None

@@ -1,4 +1,4 @@
-"""Has all members digest their state after the same entry, when an operator asks or by checkpoint.
+"""Makes all members compute a state digest, or take a checkpoint, after the same log entry.
 
 The leader names its last entry. Links keep messages in order, so a follower reads the request
 before any later entry, and cannot have applied past it. Nothing enters the log. A request that is
@@ -18,7 +18,7 @@ from tocsin_node.raft.errors import SnapshotFailed
 from tocsin_node.raft.members import Members, PeerNode
 from tocsin_node.raft.options import StateDigest
 
-# After a digest, the leader answers with it for this many times as long as it took.
+# The leader reuses a digest for this multiple of the time that computing it took.
 REUSE_FACTOR = 10
 _CHECKPOINTS_KEPT = 8
 
@@ -32,16 +32,16 @@ class Core(Protocol):
 
 
 class Comparison:
-    """One node's part.
+    """Sends and serves requests for a digest or checkpoint at a given log index.
 
     Attributes:
         newest: the last digest that this node was asked for.
 
     Args:
-        form: returns the encoding of the state.
+        form: returns the version of the state's encoding.
         digest: captures the state before it returns, and hashes it in the background.
         checkpoint: takes a checkpoint after this entry, which was applied last.
-        checkpoint_index: that of the snapshot that the node started from.
+        checkpoint_index: the log index of the snapshot that the node started from.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class Comparison:
         self.reached(self._core.applied_index())
 
     def reached(self, index: int) -> None:
-        """Called when the state is that after this entry."""
+        """Takes any checkpoint or digest requested for this index, which was just applied."""
         if not self._wanted:
             return
         if self._is_due("checkpoint", index) and index not in self._checkpoints:

@@ -38,7 +38,7 @@ class ConfigurationLog:
         self._members.commit(self._base)
 
     def update(self, offered: Iterable[LogEntry]) -> None:
-        """Follows the journal after it was offered entries, which may have replaced others."""
+        """Updates the configuration after the journal appended or replaced entries."""
         self._drop_truncated()
         for entry, index, term in offered:
             if entry[:1] != MEMBERSHIP or self._journal.term_at(index) != term:

@@ -1,12 +1,12 @@
-"""PySyncObj reduced to elections, replication and commit. Keeps no state machine and sends no
-commands.
+"""The PySyncObj subclass, reduced to elections, replication and commit.
 
-Everything here rests on private parts of one release of the library, read line by line; so any
-other release is refused. Overridden: the apply step (nothing is unpickled), the command queue
-(nothing is forwarded; a batch is appended right after apply, so that one message carries it and
-the new commit index), becoming leader (its no-op is durable before it is counted), sending entries
-(no more than a link has room for, and never in pickled chunks), the question that precedes an
-election (pre-vote), and compaction (off). Its transport is never made.
+It depends on private parts of one PySyncObj release, so other releases are refused. It overrides:
+- the apply step, so that nothing is unpickled;
+- the command queue: nothing is forwarded, and the next batch is appended right after apply, so one
+  message carries both the batch and the new commit index;
+- becoming leader, so that the no-op entry is durable before it counts towards a quorum;
+- sending entries, to respect each link's send window and avoid pickled chunks;
+- elections (to add pre-vote), log compaction (off) and the transport (replaced).
 """
 
 from __future__ import annotations
@@ -39,28 +39,28 @@ from tocsin_node.raft.storage.datadir import Incarnation
 from tocsin_node.raft.storage.journal import Journal, LogEntry
 from tocsin_node.raft.transport import Transport
 
-# The library has no types; naming it Any says so once.
+# PySyncObj has no type annotations.
 _config: Any = pysyncobj.config
 _syncobj: Any = pysyncobj.syncobj
 
 SUPPORTED_VERSION = "0.3.17"
 
-# Entry types are the library's; the first byte of an entry says which. It ignores ours,
+# The first byte of an entry is its type. REGULAR is PySyncObj's; it ignores the types that we add,
 # such as configuration.MEMBERSHIP.
 REGULAR = b"\x00"
 
-# What one message may carry of the log. The library would send a larger entry in pickled chunks.
+# Maximum entry bytes per message. PySyncObj would send a larger entry in pickled chunks.
 APPEND_BYTES_MAX = 8 * 1024 * 1024
-# Sent to one peer in one pass; one that is far behind must not hold up the others.
+# Limit per peer and pass, so that a peer that is far behind does not delay the others.
 SEND_BYTES_PER_PASS = 512 * 1024
 # How long a new commit index waits for a batch that carries it, before it is sent by itself.
 TELL_COMMIT_S = 0.005
-# Entries by which a follower's state may be behind while its disk takes what came last.
+# Maximum committed entries that a follower leaves unapplied while its journal is syncing.
 APPLY_LATER_MAX = 16
-# After so long a pass leaves further entries to the next one: readers and peers wait meanwhile.
+# Time limit for applying entries in one pass, because readers and peers wait meanwhile.
 APPLY_SLICE_S = 0.004
-APPLY_ENTRIES_MAX = 1_000  # looked up for a pass: a node that starts may have very many to apply
-# When a node stands for election after its link to the leader has closed: soon, and not in step.
+APPLY_ENTRIES_MAX = 1_000  # per pass; a starting node may have a very long backlog
+# Range of the random delay before an election after the link to the leader closes.
 LOST_LEADER_S = (0.01, 0.1)
 DEADLINE_MARGIN_S = 0.002  # the library acts only once a deadline has passed
 _NEVER = 2**62
@@ -81,7 +81,7 @@ _syncobj.PIPE_NOTIFIER_ENABLED = False
 
 
 class Hooks(Protocol):
-    """What the engine does inside the core's pass; none of it may start another pass."""
+    """Engine callbacks that run inside a pass (`doTick`). None of them may start another pass."""
 
     def apply_entry(self, index: int, term: int, entry: bytes) -> None: ...
     def may_apply(self) -> bool: ...
@@ -93,7 +93,7 @@ class Hooks(Protocol):
 
 
 def check_version() -> None:
-    """Raises UnsupportedCore unless this is the PySyncObj release that was read."""
+    """Raises UnsupportedCore unless the supported PySyncObj release is installed."""
     if VERSION != SUPPORTED_VERSION:
         raise UnsupportedCore(
             f"PySyncObj {VERSION} is installed, but only {SUPPORTED_VERSION} is supported;"
@@ -102,7 +102,7 @@ def check_version() -> None:
 
 
 class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
-    """One member of one Raft group. The owner calls `doTick` often and after every reason to."""
+    """One member of a Raft group. The engine calls `doTick` on a timer and after each event."""
 
     def __init__(
         self,
@@ -168,7 +168,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             describe=self._describe,
             doubts=self._doubts,
         )
-        # Messages that never reach the library. Snapshots and the like may add theirs.
+        # Handlers for message types that bypass PySyncObj. The engine adds those for snapshots.
         self.handlers: dict[str, Callable[[PeerNode, Message], None]] = {
             "ping": self.rounds.handle_ping,
             "pong": self.rounds.handle_pong,
@@ -190,7 +190,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             raftMaxTimeout=high / 1000,
             appendEntriesPeriod=heartbeat_interval_ms / 1000,
             leaderFallbackTimeout=cut_off_timeout_ms / 1000,
-            # Of the transport that is never made; but it must not be below the election timeout.
+            # Unused with our transport, but PySyncObj requires at least the election timeout.
             connectionTimeout=high / 1000,
             appendEntriesUseBatch=False,
             appendEntriesBatchSizeBytes=APPEND_BYTES_MAX,
@@ -204,7 +204,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         super().__init__(members.own, members.voting_peers, conf=conf, transport=transport)
         self._configuration = members.configuration
         members.listeners.append(self._on_members_changed)
-        # What a snapshot holds need not be applied again.
+        # Entries that the snapshot covers are not applied again.
         self._SyncObj__raftLastApplied = journal.getRaftCommitIndex()
         transport.outgoing = self.rules.outgoing
         transport.receive = self.receive
@@ -215,8 +215,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         transport.on_refused = founding.refused_by
         self.addOnTickCallback(hooks.after_send)
 
-    # Asked by the engine and the rules. Methods, not properties: the library's constructor reads
-    # every attribute of its class before the object is complete.
+    # Accessors for the engine and the rules. They are not properties, because PySyncObj's
+    # constructor reads every attribute of its class before the object is complete.
 
     def now(self) -> float:
         """The clock of the library's own deadlines, in seconds."""
@@ -275,7 +275,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._links.send(node, message)
 
     def receive(self, node: PeerNode, message: Message) -> None:
-        """Handles a message of a peer, whole and of a known type."""
+        """Handles a decoded message from a peer."""
         kind = message["type"]
         self._guard.observe(node, message)
         if self._is_from_outsider(node, kind):
@@ -291,7 +291,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             if self._clock is not None and "clock" in message:
                 self._clock.heard(message["clock"])
         if self._journal.blocked and message.get("entries"):
-            # They would only fill the memory. The leader sends them again, as after any loss.
+            # The disk is full, so entries would pile up in memory. The leader will resend them.
             if message["term"] >= self.current_term():
                 self.hear_leader(node, message["term"])
                 alive = {"next_node_idx": self._journal.last_index + 1, "success": False}
@@ -337,7 +337,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._SyncObj__raftMatchIndex[node] = 0
 
     def _is_without_vote(self, node: PeerNode, message: Message) -> bool:
-        """Handles what is not counted, because this node or the peer has no vote; if it is that."""
+        """Handles a message that cannot count because a node is rejoining; False for others."""
         kind = message["type"]
         if self.rejoin.rejoining and kind in ("request_vote", "pre_vote", "timeout_now"):
             if kind == "request_vote":
@@ -349,7 +349,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if self.rejoin.has_vote(node):
             return False
         if kind == "next_node_idx" and self.is_leader() and message["term"] == self.current_term():
-            # Neither a copy that counts nor a sign that this leader is not cut off.
+            # Track progress, but do not count the ack for commits or as contact with a quorum.
             if message["success"]:
                 self.rejoin.acked(node, message["next_node_idx"] - 1)
                 self.keep_next_index(node, message["next_node_idx"])
@@ -404,21 +404,21 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         held = self.rejoin.match_index(node)
         self.rejoin.linked(node, rejoining=False)
         if held is not None and self.is_leader() and node in self.members.peers:
-            # What it has acknowledged counts from now on; but never for more than this disk holds,
-            # since the core takes this node's own copy for granted.
+            # Its acks count from now on, but only up to this node's durable index, because
+            # PySyncObj assumes that the leader's own copy is stored.
             self._SyncObj__raftMatchIndex[node] = min(held, self._journal.durable_index)
             self._hooks.on_progress()
 
     def has_vote(self, node: PeerNode) -> bool:
-        """Whether what a peer says counts; not if it has lost its disk, until it has caught up."""
+        """Whether a peer's acks and votes count. They do not while it is rejoining."""
         return self.rejoin.has_vote(node)
 
     def vote_for(self, node: PeerNode) -> None:
-        """Notes, durably, that this node has voted for the leader of the present term."""
+        """Durably records a vote for this node's leader in the current term."""
         self._SyncObj__setCurrentTerm(self.current_term(), node.id)
 
     def is_doubted(self, node: PeerNode) -> bool:
-        """Whether a peer should not lead, by what this node knows of it."""
+        """Whether this node judges a peer unfit to lead, by its clock or tzdata."""
         if self._clock is None or self.clocks is None:
             return False
         told = self.clocks.of(node)
@@ -442,37 +442,37 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return bool(self._clock.doubts(node.id, wall_ms=message["wall"], tzdata=tzdata))
 
     def adopt_term(self, node: PeerNode, term: int) -> None:
-        """Moves this node to a newer term that a peer is in; it follows nobody then."""
+        """Advances to a peer's newer term, as a follower with no known leader."""
         self.rules.adopt_term(node, term, self._SyncObj__onMessageReceived)
 
     def hear_leader(self, node: PeerNode, term: int) -> None:
-        """Takes note that a leader lives, by a message that holds no entries."""
+        """Resets the election timer, as a heartbeat from the leader would."""
         self._prevote.heard_leader()
         message = {"type": "append_entries", "term": term, "commit_index": 0}
         self._SyncObj__onMessageReceived(node, message)
 
     def hear_follower(self, node: PeerNode) -> None:
-        """Takes note that a follower lives, by a message that acknowledges no entries."""
+        """Records contact with a follower, without acknowledging any entries."""
         if not self.rejoin.has_vote(node):
             return
         ack = {"type": "next_node_idx", "next_node_idx": 1, "reset": False, "success": False}
         self._SyncObj__onMessageReceived(node, ack)
 
     def install(self, index: int) -> None:
-        """Goes on after this entry, which a snapshot has brought with all before it."""
+        """Advances the applied and commit indexes to an installed snapshot."""
         self._SyncObj__raftLastApplied = index
         self._SyncObj__raftCommitIndex = max(self.commit_index(), index)
 
     def needs_snapshot(self, node: PeerNode) -> bool:
-        """Whether this leader does not keep what a peer needs next."""
+        """Whether the next entry that a peer needs is compacted or unreadable."""
         return node in self.members.peers and self.next_index(node) <= self._journal.readable_after
 
     def forget_leader(self) -> None:
-        """After so long without a word from it, this node names no leader to anybody."""
+        """Clears the known leader, so that callers are not redirected to it."""
         self._SyncObj__raftLeader = None
 
     def step_down(self) -> None:
-        """Leads no more; somebody else does when this leader has not been heard for a while."""
+        """Becomes a follower. The others elect a leader after their election timeout."""
         self._SyncObj__setState(_FOLLOWER)
         self.forget_leader()
 
@@ -481,7 +481,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self.send(node, {"type": "timeout_now", "term": self.current_term()})
 
     def can_go_on(self) -> bool:
-        """Whether this leader could commit, or send what it did not send yet."""
+        """Whether this leader can advance its commit index or has entries to send."""
         if not self.is_leader():
             return False
         matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.voting_peers)
@@ -527,13 +527,13 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         self._hooks.on_progress()
         return index
 
-    # What the library's own pass calls. The names are how Python spells its private methods.
+    # Overrides of PySyncObj's private methods, under their mangled names.
 
     def applies_later(self) -> bool:
-        """Whether this follower's state has to wait for its disk.
+        """Whether this follower should defer applying entries until its journal sync completes.
 
-        An ack goes out as soon as the disk has what came last, and a majority waits for it.
-        Applying a large entry just then would hold it up for as long as that takes.
+        The follower acknowledges entries as soon as they are durable, and the commit waits for
+        that. Applying a large entry during the sync would delay the acknowledgement.
         """
         behind = self.commit_index() - self.applied_index()
         return (
@@ -550,7 +550,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         applied = self._apply_entries()
         appended = self._hooks.append_batch()
         if applied and not appended and not self._untold and self.is_leader():
-            # Whoever waited for this commit often proposes next, and then one message serves both.
+            # Delay announcing the commit: a new batch often follows, and one message carries both.
             self._untold = True
             self._untold_since = self._links.loop.time()
             if self._teller is None:
@@ -558,7 +558,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return appended or self.has_backlog()
 
     def _apply_entries(self) -> bool:
-        """Applies what is committed, a slice at a time, while it may; whether that was anything."""
+        """Applies committed entries for up to `APPLY_SLICE_S`; returns whether it applied any."""
         first = self.applied_index() + 1
         if self.commit_index() < first:
             return False
@@ -576,7 +576,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _tell_commit(self) -> None:
         self._teller = None
         if self._untold and self._links.loop.time() < self._untold_since + TELL_COMMIT_S:
-            # That commit was told by a batch, and another one has come since.
+            # A batch announced the commit that set this timer, and a later commit is pending.
             until = self._untold_since + TELL_COMMIT_S
             self._teller = self._links.loop.call_at(until, self._tell_commit)
         elif self._untold:
@@ -587,13 +587,13 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         super()._SyncObj__onNodeDisconnected(node)
         if node == self._getLeader():
             self._prevote.lost_leader()
-            # Not in step with the others, who have lost it at the same moment.
+            # Randomised, because the other followers lost the leader at the same moment.
             lost = self.now()
             self._SyncObj__raftElectionDeadline = lost + random.uniform(*LOST_LEADER_S)  # noqa: S311
             self._hooks.on_progress()
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
-        # Asked exactly when an election is due. One that the leader asked for needs no leave.
+        # PySyncObj calls this when an election is due. A leadership transfer skips the pre-vote.
         is_voter = self.members.own.id in self.members.voters
         if self.rejoin.rejoining or self._journal.blocked or not is_voter:
             self.forget_leader()
@@ -610,7 +610,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
                 self._send_entries(node)
 
     def _send_entries(self, node: PeerNode) -> None:
-        """What a peer lacks, as far as there is room; a heartbeat if that is nothing."""
+        """Sends a peer the missing entries that fit its send window, or else a heartbeat."""
         if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
         if self.next_index(node) <= self._journal.first_index:
@@ -664,7 +664,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         for node in self.members.peers:  # The library leaves out a learner.
             self._start_replication(node)
         super()._SyncObj__onBecomeLeader()
-        # Its pass may go straight on to count copies, this node's among them.
+        # The same pass may count this node's copy of the no-op entry, so it must be durable.
         try:
             self._journal.sync()
         except JournalFull:

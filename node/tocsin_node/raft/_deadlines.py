@@ -1,7 +1,7 @@
-"""One timer for all calls that begin in the same turn of the loop with the same timeout.
+"""One shared timer for calls with the same timeout that start in the same event loop iteration.
 
-A timer per call costs more than the rest of a cheap call, and under load calls begin by the
-hundred in one turn. The timer ends with the last of its calls.
+A timer per call costs more than the rest of a cheap call, and under load hundreds of calls start
+per iteration. The timer is cancelled when its last call ends.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ Expire = Callable[[float], None]
 
 
 class Deadline:
-    """What calls share; each calls `leave` once, however it ends."""
+    """A shared timer. Each call must call `leave` exactly once, however it ends."""
 
     __slots__ = ("_expire", "_left", "_timeout", "_timer")
 
@@ -39,14 +39,14 @@ class Deadline:
 
 
 class Deadlines:
-    """The deadlines that calls of this turn still join."""
+    """The timers that calls in the current event loop iteration can still join."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._open: dict[float, Deadline] = {}
 
     def enter(self, timeout: float, expire: Expire) -> Deadline:
-        """Has `expire` called with the timeout after so many seconds, unless all have left."""
+        """Calls `expire(timeout)` after `timeout` seconds, unless every call has left by then."""
         deadline = self._open.get(timeout)
         if deadline is None:
             if not self._open:

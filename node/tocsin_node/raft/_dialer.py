@@ -35,7 +35,7 @@ class Dialer:
         await self._resolve()
         if not self._records:
             raise Unreachable(f"cannot resolve {self._host}: {self._resolve_error}")
-        # A stale record may accept connections for something else, so each takes a turn first.
+        # A stale DNS record may point at another service, so rotate which one is tried first.
         first = self._attempts % len(self._records)
         self._attempts += 1
         return await _race(self._records[first:] + self._records[:first])

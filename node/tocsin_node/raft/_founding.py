@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class Founding:
-    """One node's part.
+    """Tracks which founders have accepted this node's folder, and delays the first election.
 
     Args:
         needs_all: whether the first election waits for every founder. Otherwise it waits only for
@@ -63,7 +63,7 @@ class Founding:
         return False
 
     def accepted_by(self, peer: PeerNode) -> None:
-        """A peer that has a vote has checked this node's folder and kept the link."""
+        """Records that a voting peer has checked this node's folder and kept the link."""
         self._accepted_by.add(peer.id)
         self._confirm()
 

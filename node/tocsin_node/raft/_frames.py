@@ -1,9 +1,8 @@
-"""What travels on a link between two nodes: the frame, and every message type that exists.
+"""The wire format between nodes: framing and all message types.
 
-A frame is a length (4 bytes, big-endian), one byte that names the type, and a msgpack map. The
-length counts what follows it and is judged before anything is kept for it. A type that is not
-listed here, or a body that does not have its type's shape, is a fault of the peer (BadFrame).
-Nothing here reads a socket, and nothing is ever unpickled.
+A frame is a length (4 bytes, big-endian), a type byte and a msgpack map. The length counts the
+bytes that follow, and is checked before the body is buffered. An unknown type or a body that does
+not match its type raises BadFrame. This module reads no sockets and unpickles nothing.
 
 To add a message type: a TypedDict with its fields, and a line in `_TYPES` with a new code.
 """
@@ -15,15 +14,15 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-# Two entries of the largest size always travel together if both are there, plus their framing.
+# PySyncObj's slices can hold two entries of the maximum size (4 MiB); the rest is for framing.
 FRAME_BYTES_MAX = 9 * 1024 * 1024
-# Until a peer has said who it is, it may not make us keep more than this.
+# Frame limit until the peer has identified itself.
 HELLO_BYTES_MAX = 4096
 PROTOCOL_VERSION = 1
 
 LENGTH = struct.Struct(">I")
 
-# A message is a map with its type under "type"; the core's own messages are such maps.
+# A dict with the message type under "type", the form that PySyncObj uses too.
 Message = dict[str, Any]
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
@@ -31,11 +30,11 @@ ShortText = Annotated[str, msgspec.Meta(max_length=256)]
 
 
 class BadFrame(Exception):
-    """Bytes that no node of this version sends."""
+    """The peer sent bytes that are not a valid frame in this protocol version."""
 
 
 class FrameTooLarge(BadFrame):
-    """A length above what may come on this link now."""
+    """The frame's length exceeds the link's current limit."""
 
 
 class LogState(msgspec.Struct):
@@ -62,16 +61,16 @@ class Progress(msgspec.Struct):
 
 
 class Hello(TypedDict):
-    """The first frame in either direction: who is speaking.
+    """The first frame in each direction, which identifies the sender.
 
-    `folder`, `starts` and `start` are its Incarnation (datadir.py): they tell a node from another
-    that claims its id. `schema` is how much of the language of commands it understands.
-    `incarnation` is that of the cluster: of the backup's restore that it was made by, if any.
-    `rejoining`: its disk was lost, and it has no vote. `first_index`: where its log was made to
-    start; 0: not known. `members`: the founders' ids, in order. `log` and `stored` (as in Ping)
-    describe the sender's disk; `expects` is its record of the receiver's (see _rollback.py).
-    `backup` identifies the file that the cluster was restored from. `new`: the sender waits for a
-    first message as proof that it was accepted (see _founding.py). `shard` is absent for shard 0.
+    `folder`, `starts` and `start` are its Incarnation (datadir.py), which distinguishes it from
+    another process with the same id. `schema` is the newest command schema that it supports.
+    `incarnation` identifies the restore that created the cluster, if any, and `backup` the file
+    used. `rejoining`: it lost its disk and has no vote. `first_index`: its log's initial index; 0
+    if unknown. `members`: the founders' ids, sorted. `log` and `stored` (as in Ping) describe the
+    sender's disk; `expects` is its record of the receiver's (see _rollback.py). `new`: the sender
+    waits for a first message as proof that it was accepted (see _founding.py). `shard` is absent
+    for shard 0.
     """
 
     protocol: Count
@@ -141,10 +140,10 @@ class TimeoutNow(TypedDict):
 
 
 class PreVote(TypedDict):
-    """Asks whether a vote in `term` would be granted; changes nothing at either end.
+    """Asks whether a vote in `term` would be granted. It changes no state at either end.
 
-    The sender's log position says how far it lags; `fit` is what it thinks of itself, by its disk,
-    its wall clock and its time zone database; `wall` and `tzdata` let the receiver judge as well.
+    `fit` is whether the sender considers its disk, clock and tzdata good enough to lead. `wall` and
+    `tzdata` let the receiver check that too.
     """
 
     term: Count
@@ -183,9 +182,9 @@ class Pong(TypedDict):
 
 
 class RejoinReady(TypedDict):
-    """A node without a vote is linked to every member, which none of its older folders is then.
+    """A rejoining node is linked to every member, so no earlier process with its id still is.
 
-    `configuration` is the log index of the member list that it went by.
+    `configuration` is the log index of the member list that it used.
     """
 
     term: Count
@@ -193,18 +192,18 @@ class RejoinReady(TypedDict):
 
 
 class Admit(TypedDict):
-    """The leader of `term` lets a node vote again that holds the log up to `index`."""
+    """The leader of `term` restores the vote of a node that has stored the log up to `index`."""
 
     term: Count
     index: Count
 
 
 class VotesAgain(TypedDict):
-    """The sender had no vote when it said hello on this link; from now on it has one."""
+    """The sender was rejoining when this link opened, and has now regained its vote."""
 
 
 class SnapshotChunk(TypedDict):
-    """A piece of the snapshot of entry `index`; an empty one asks where to go on."""
+    """A piece of the snapshot at entry `index`. An empty one asks for the offset to resume at."""
 
     term: Count
     index: Count
@@ -215,7 +214,7 @@ class SnapshotChunk(TypedDict):
 
 
 class SnapshotAck(TypedDict):
-    """How many bytes of the snapshot of entry `index` have come without a gap."""
+    """`offset` is how many contiguous bytes of the snapshot at entry `index` have arrived."""
 
     term: Count
     index: Count
@@ -223,10 +222,10 @@ class SnapshotAck(TypedDict):
 
 
 class StateDigest(TypedDict):
-    """The sender's state after entry `index`; `answer` asks for the receiver's.
+    """A digest of the sender's state after entry `index`; `answer` asks for the receiver's.
 
-    `form` is that of the bytes that the digest is of: only equal ones are compared. With `request`,
-    the message has no digest, and asks for one or for a checkpoint (see _comparison.py).
+    `form` is the version of the state's encoding; only digests of the same form are compared. With
+    `request`, the message carries no digest and asks for one or for a checkpoint (_comparison.py).
     """
 
     index: Count
@@ -237,7 +236,7 @@ class StateDigest(TypedDict):
 
 
 class ClockPing(TypedDict):
-    """Asks what the receiver's wall clock says; `sent` is the sender's own and comes back."""
+    """Asks for the receiver's wall time. `sent` is the sender's monotonic time, echoed back."""
 
     sent: Count
 
@@ -279,7 +278,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def encode(message: Message) -> bytes:
-    """The frame of a message.
+    """Encodes a message as a frame.
 
     Raises:
         AssertionError: its type does not exist, or it is larger than a peer would accept.
@@ -294,10 +293,10 @@ def encode(message: Message) -> bytes:
 
 
 def decode(frame: bytes) -> Message:
-    """The message of a frame without its length.
+    """Decodes a frame whose length prefix has been removed.
 
     Raises:
-        BadFrame: an unknown type, or not the shape of its type.
+        BadFrame: the type is unknown, or the body does not match it.
     """
     found = _DECODERS.get(frame[0]) if len(frame) else None
     if found is None:

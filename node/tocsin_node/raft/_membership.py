@@ -100,7 +100,7 @@ class MembershipChanges:
         return "receiving a snapshot" if core.needs_snapshot(node) else "catching up"
 
     def promote_if_ready(self) -> None:
-        """To be called often."""
+        """Starts promoting the learner once it has caught up. Call it often."""
         learner = self._members.configuration.learner
         if not learner or self._promoting is not None or not self._core.own_term_applied():
             return

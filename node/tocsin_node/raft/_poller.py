@@ -1,4 +1,4 @@
-"""Puts PySyncObj's sockets on the node's asyncio loop; owns no socket and never waits."""
+"""Registers Raft sockets with the node's asyncio loop. It owns no sockets and never blocks."""
 
 from __future__ import annotations
 
@@ -66,18 +66,17 @@ class LoopPoller:
                 try:
                     remove(descr)
                 except OSError:
-                    # PySyncObj closes before it unsubscribes; the selector has forgotten it by
-                    # then.
+                    # The socket was closed first, and the selector has already dropped it.
                     continue
 
     def poll(self, timeout: float) -> None:
         """Does nothing: the loop itself waits and calls back."""
 
     def read_now(self) -> None:
-        """Reads every socket that has something waiting, without giving the loop a turn.
+        """Reads every readable socket now, without yielding to the event loop.
 
-        After a stall the leader's heartbeats wait in the sockets; they must count before any
-        deadline that passed meanwhile is looked at.
+        After an event loop stall, the leader's heartbeats are waiting in the sockets. They must be
+        processed before the election deadline is checked.
         """
         poll = select.poll()
         for subscription in self._subscriptions.values():
@@ -89,7 +88,7 @@ class LoopPoller:
                 self._ready(waiting, READ)
 
     def call(self, callback: Callable[..., None], *args: object) -> None:
-        """Calls back with the same care for exceptions; for timers of a socket's owner."""
+        """Runs a callback, such as a timer's, and passes any exception to `on_error`."""
         try:
             callback(*args)
         except Exception as error:
@@ -100,7 +99,7 @@ class LoopPoller:
             self.unsubscribe(fd)
 
     def _ready(self, subscription: _Subscription, event: int) -> None:
-        # A handle queued before its socket was closed must not touch the next owner of the number.
+        # A callback queued before its socket closed must not run for a reused descriptor.
         if self._subscriptions.get(subscription.fd) is not subscription:
             return
         self.call(subscription.callback, subscription.fd, event)

@@ -1,10 +1,10 @@
-"""Asks around before an election, so that a node which nobody would elect raises no term.
+"""Pre-vote: a node polls its peers before an election, so one that cannot win raises no term.
 
-Answers others' questions by the same rules. A question changes nothing at either end. Refuses
-while a leader has been heard lately, so a node that comes back from a partition cannot depose one.
+A pre-vote changes no state at either end. A node refuses it if it heard from a leader recently, so
+a node that returns from a partition cannot depose the leader.
 
-An unfit node (its disk is full, its clock is off) lets the others try first; if none of them gets
-anywhere it stands itself, since an unfit leader is better than none.
+An unfit node (full disk, wrong clock) waits for the others to try first. If none wins, it starts an
+election itself, because an unfit leader is better than none.
 """
 
 from __future__ import annotations
@@ -16,13 +16,11 @@ from typing import Any, Protocol
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
-# A node that calls itself fit is kept from leading by others' doubts for so many election timeouts.
+# For this many election timeouts, a node refuses candidates whose clock or tzdata it distrusts.
 DOUBT_TIMEOUTS = 4
 
 
 class Core(Protocol):
-    """What is asked of the Raft core."""
-
     def now(self) -> float: ...
     def current_term(self) -> int: ...
     def is_leader(self) -> bool: ...
@@ -33,14 +31,14 @@ class Core(Protocol):
 
 
 class PreVote:
-    """One node's part in pre-votes.
+    """Sends and answers pre-votes.
 
     Args:
-        election_timeout_s: least and greatest silence of a leader before an election.
-        fit: whether this node should lead if it can.
+        election_timeout_s: the minimum and maximum election timeout.
+        fit: whether this node is fit to lead.
         on_won: called when an election may start at once.
-        describe: what else others should know of this node (its clock, its tzdata, its disk).
-        doubts: whether another member should not lead, whatever it says of itself.
+        describe: returns extra fields for the request: this node's clock, tzdata and disk.
+        doubts: whether this node judges a candidate unfit, whatever the candidate reports.
     """
 
     def __init__(
@@ -75,15 +73,15 @@ class PreVote:
         self._round_term = 0
 
     def lost_leader(self) -> None:
-        """To be called when the link to the leader has closed: then its silence has begun long ago.
+        """Treats the election timeout as expired, because the link to the leader has closed.
 
-        A process that is killed closes all its links at once. Where it lives, and only this link
-        is gone, the others still hear it and refuse.
+        A killed process closes all its links at once. If only this link failed, the others still
+        hear the leader and refuse the pre-vote.
         """
         self._heard_leader_at = self._core.now() - self._timeout_s[0]
 
     def may_stand(self) -> bool:
-        """Whether an election that is due may start now; asks the others if that is not known."""
+        """Whether a due election may start now. Starts a pre-vote round if none is running."""
         if self._members.alone:
             return True
         now = self._core.now()
@@ -122,7 +120,7 @@ class PreVote:
         self._core.forget_leader()
         self._round += 1
         self._round_term = self._core.current_term() + 1
-        # Others may still be within their own silence; ask again soon, but not in step with them.
+        # The others' timeouts may not have expired yet, so retry soon, after a random delay.
         self._round_ends = now + self._timeout_s[0] * random.uniform(0.2, 0.4)  # noqa: S311
         self._granted.clear()
         index, term = self._core.last_position()
@@ -150,7 +148,7 @@ class PreVote:
         theirs, ours = (message["last_log_term"], message["last_log_index"]), (term, index)
         if theirs != ours or not self._fit():
             return theirs >= ours
-        # A fit node with as good a log can win itself. If it does not, even a doubtful leader is
-        # better than none.
+        # This node is fit and its log is equally good, so it could win itself and may be selective.
+        # After DOUBT_TIMEOUTS, a distrusted leader is better than none.
         in_time = core.now() - self._heard_leader_at < DOUBT_TIMEOUTS * self._timeout_s[1]
         return bool(message["fit"]) and not (in_time and self._doubts(node, message))

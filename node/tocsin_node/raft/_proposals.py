@@ -1,10 +1,9 @@
-"""What waits to enter the log, and who waits for what has entered: group commit. Elects nobody.
+"""Group commit: queues proposals, batches them into log entries, and returns their results.
 
-One batch is on its way at a time. A batch closes at `max_batch_ops` or `max_batch_bytes`; a larger
-single operation travels alone. A lone request never waits; after a batch of several operations the
-next is held for up to 2 ms, or until as many operations wait as the last batch had. After one with
-much of the cluster's own work it is held for longer: then there is a herd, and each entry costs
-every process a wake-up, and what its caches held.
+One batch is in flight at a time. A batch closes at `max_batch_ops` or `max_batch_bytes`; a larger
+operation gets its own entry. A lone request never waits. After a batch of several operations, the
+next is held for up to 2 ms, or until it is as large as the last. During a herd (many jobs due at
+once) it is held longer, because each entry costs every process a wake-up and cold CPU caches.
 """
 
 from __future__ import annotations
@@ -19,18 +18,18 @@ import msgspec
 from tocsin_node.raft.errors import OperationTooLarge, OutcomeUnknown, Overloaded, RaftError
 from tocsin_node.raft.options import RaftOptions
 
-# How long the next batch may wait for company after a batch of several operations,
+# How long the next batch waits for more operations after a batch that had several.
 HOLD_S = 0.002
-# and after one in which the cluster's own work, fires and reports, had so many bytes.
+# The longer wait after a herd batch: one with at least HERD_BYTES of fires and worker reports.
 HERD_HOLD_S = 0.016
 HERD_BYTES = 12 * 1024
-# After such an entry so many turns of the loop pass before those who wait for it go on. They have
-# much to do then, and a request that came while it was applied needs as many turns to be read.
+# Event loop iterations between applying a herd batch and waking its proposers, who then do a lot of
+# work. An API request that arrived during the apply needs this many iterations to be read.
 LIGHT_TURNS = 5
-# gRPC accepts one call in about six turns, so calls queue up while turns are long. A herd therefore
-# pauses after an entry for as long as calls arrive at most this far apart,
+# gRPC needs about six loop iterations to accept a call, so calls queue up when iterations are long.
+# A herd therefore pauses after each entry while calls arrive at most this far apart.
 CALL_GAP_S = 0.003
-# up to about the time that an entry's work takes.
+# The longest such pause, which is about the time that processing one entry takes.
 CALL_PAUSE_S = 0.030
 
 
@@ -38,8 +37,8 @@ class Proposal(msgspec.Struct, eq=False):
     """One call of propose_many; it may be spread over several entries, applied in order."""
 
     future: asyncio.Future[list[object]]
-    reserved: bool = False  # the cluster's own work, which is never refused for users' requests
-    results: list[object] = []  # a list of its own for each
+    reserved: bool = False  # internal work, which may use the reserved queue capacity
+    results: list[object] = []  # msgspec gives each instance its own list
     units_left: int = 0
     logged: bool = False
 
@@ -61,7 +60,7 @@ class Proposal(msgspec.Struct, eq=False):
 
 
 class Unit(msgspec.Struct, eq=False):
-    """The part of a proposal that travels in one entry."""
+    """The part of a proposal that goes into one log entry."""
 
     proposal: Proposal
     commands: Sequence[bytes]
@@ -70,7 +69,7 @@ class Unit(msgspec.Struct, eq=False):
 
 @dataclass(slots=True)
 class Batch:
-    """The entry on its way, and who waits for it."""
+    """The log entry in flight, and the proposals that wait for it."""
 
     index: int
     term: int
@@ -83,11 +82,11 @@ class Batch:
 
 
 class Proposals:
-    """The queue of one member, and its entry on the way.
+    """This node's queue of proposals, and the batch in flight.
 
     Args:
-        loop: where all this happens; to ask for it each time would be a system call.
-        kick: asks for a pass soon.
+        loop: the running event loop, cached because looking it up costs a system call.
+        kick: schedules a pass of the engine.
     """
 
     def __init__(
@@ -102,22 +101,22 @@ class Proposals:
         self.queued_ops = 0
         self.in_flight: Batch | None = None
         self._last_batch_ops = 0
-        self._is_herd = False  # since the last batch
+        self._is_herd = False  # whether the last batch was part of a herd
         self._hold_until = 0.0
         self._hold_timer: asyncio.TimerHandle | None = None
         self._pending_ops = 0
         self._pending_bytes = 0
-        self._settled: deque[Proposal] = deque()  # and not answered yet
+        self._settled: deque[Proposal] = deque()  # applied, but not answered yet
         self._pause_timer: asyncio.TimerHandle | None = None
-        self.call_arrived = False  # on the API, since this was last checked
+        self.call_arrived = False  # whether an API call arrived since the last check
 
     def submit(
         self, commands: Sequence[bytes], size: int, *, term: int, reserved: bool
     ) -> Proposal:
-        """Queues commands; `forget` must follow when nobody waits for them any more.
+        """Queues commands. The caller must call `forget` when it stops waiting for them.
 
         Raises:
-            OperationTooLarge, Overloaded: and nothing was queued.
+            OperationTooLarge, Overloaded: nothing was queued.
         """
         ops = len(commands)
         self._check_room(commands, ops, size, reserved)
@@ -206,13 +205,13 @@ class Proposals:
         return units, ops
 
     def begin(self, index: int, term: int, ops: int, units: list[Unit]) -> None:
-        """What was taken is in this node's log now, as one entry."""
+        """Records that the units from `take` were appended to the log as one entry."""
         for unit in units:
             unit.proposal.logged = True
         self.in_flight = Batch(index, term, ops, units)
 
     def applied(self, index: int, term: int, results: Sequence[object]) -> None:
-        """An entry was applied; if it is the one on its way, those who wait get their results."""
+        """Gives proposals their results if the applied entry is the batch in flight."""
         batch = self.in_flight
         if batch is not None and batch.index == index and batch.term == term:
             self.in_flight = None
@@ -227,7 +226,7 @@ class Proposals:
             proposal.units_left -= 1
             if proposal.units_left == 0:
                 self._settled.append(proposal)
-        if self._hold_timer is not None:  # of a hold that something else has ended
+        if self._hold_timer is not None:  # left from a hold that ended early
             self._hold_timer.cancel()
             self._hold_timer = None
         self._last_batch_ops = batch.ops
@@ -251,7 +250,7 @@ class Proposals:
             self._kick()
 
     def _answer(self, turns: int) -> None:
-        """Answers all proposals that were applied, after so many turns of the loop."""
+        """Answers all applied proposals after `turns` iterations of the event loop."""
         if turns:
             self._loop.call_soon(self._answer, turns - 1)
             return
@@ -259,7 +258,7 @@ class Proposals:
             self._settled.popleft().answer()
 
     def fail_lost(self, term: int | None, not_leader: Callable[[], RaftError]) -> None:
-        """Ends what waits on another term than the one led now, None for none."""
+        """Fails proposals from any term but `term`, which is None if this node does not lead."""
         batch = self.in_flight
         if batch is not None and batch.term != term:
             self.in_flight = None

@@ -1,9 +1,9 @@
-"""Rounds of messages by which a leader learns that it still is one; nothing enters the log.
+"""Leadership rounds (Raft's ReadIndex): a leader confirms that it still leads, without a write.
 
-A round is a ping to every peer. Once a majority, this node included, has answered it in the
-leader's term, no later leader can have been elected when the round began. All callers who wait
-when a round begins share it; those who come later wait for the next, so one round is on its way
-at a time. A round that is not answered is begun again, as its pings may be lost.
+A round is a ping to every peer. If a majority, including this node, answers in the leader's term,
+no later leader existed when the round began. Callers that are waiting when a round begins share it,
+and later callers wait for the next, so one round is in flight at a time. An unanswered round is
+repeated, because its pings may have been lost.
 """
 
 from __future__ import annotations
@@ -18,8 +18,6 @@ from tocsin_node.raft.members import Members
 
 
 class Core(Protocol):
-    """What is asked of the Raft core."""
-
     def now(self) -> float: ...
     def current_term(self) -> int: ...
     def is_leader(self) -> bool: ...
@@ -28,11 +26,11 @@ class Core(Protocol):
 
 
 class Rounds:
-    """One node's part in leadership rounds.
+    """Starts leadership rounds on a leader, and answers them on a follower.
 
     Args:
-        repeat_s: after so long without a majority a round is begun again.
-        fit: whether this node should lead if it can; told with each answer.
+        repeat_s: how long to wait for a majority before starting another round.
+        fit: whether this node is fit to lead; sent with each answer.
         has_vote: whether the answer of a peer counts.
     """
 
@@ -64,7 +62,7 @@ class Rounds:
         return self._begun
 
     def join(self, future: asyncio.Future[int]) -> None:
-        """Gives the future the number of a round begun after this call, once it is confirmed."""
+        """Resolves the future with a round number once a round begun after this call succeeds."""
         self._term = self._core.current_term()
         self._waiting.append((self._begun + 1, future))
 
@@ -77,7 +75,7 @@ class Rounds:
         return self._is_fit.get(node.id, False)
 
     def pump(self) -> None:
-        """Begins a round if one is wanted and none is on its way, or the last is overdue."""
+        """Starts a round if callers are waiting and the previous round is confirmed or overdue."""
         while self._waiting and self._waiting[-1][1].done():
             self._waiting.pop()
         if not self._waiting or not self._core.is_leader():
@@ -92,7 +90,7 @@ class Rounds:
         self._settle()
 
     def fail_lost(self, term: int | None, error: Callable[[], Exception]) -> None:
-        """Ends every wait that began in another term than the one led now, None for none."""
+        """Fails waiters from any term but `term`, which is None if this node does not lead."""
         while self._waiting and term != self._term:
             _, future = self._waiting.popleft()
             if not future.done():

@@ -1,21 +1,21 @@
-"""How a node whose disk was lost becomes a member again, under its old id, in an empty folder.
+"""Readmits a node that lost its disk, under its old id and with an empty data folder.
 
-It has forgotten entries that it acknowledged and votes that it gave. Until that can do no harm it
-has no vote: it follows, but does not stand, grants nothing, and nothing it says is counted. The
-leader lets it vote again when all of this holds (see docs/internals/raft.md):
+The node has forgotten entries that it acknowledged and votes that it cast. Until that is harmless,
+it receives the log but does not campaign or vote, and its acks do not count. The leader restores
+its vote when all of these hold (see docs/internals/raft.md):
 
-- the node was linked to every other member: an older process of it is linked to none from then on;
-- in a round begun after that, every other member has answered in the leader's term, and
-  those with a vote are a majority without it: so no leader of a later term was elected before, and
-  no candidate still holds a vote that the node gave and forgot;
-- the node's disk holds the leader's log up to where it ended after that round: so it holds again
-  whatever was committed on the strength of what it lost.
+- The node has linked to every other member, so no earlier process with its id is still linked.
+- In a later leadership round, every other member has answered in the leader's term, and those with
+  a vote form a majority without the node. So no later leader exists, and no candidate still holds a
+  vote that the node cast and forgot.
+- The node has stored the leader's log as it was after that round. So it again holds every entry
+  that was committed with the help of its lost acks.
 
 A new member is admitted in the same way. "Every member" refers to one committed configuration, and
 the steps start again when that changes.
 
-The node then notes its vote for this leader in this term, becomes a member, and tells the others on
-the links that there are: one that was closed for it would look like a node that is gone.
+The node then records a vote for this leader in this term, and announces its vote on the existing
+links. It does not reconnect, because a closed link looks like a failed node.
 """
 
 from __future__ import annotations
@@ -29,15 +29,13 @@ from typing import Any, Protocol
 from tocsin_node.raft._frames import Message
 from tocsin_node.raft.members import Members
 
-# After so long without all the answers, another round is asked for.
+# Interval for repeating the ready message, or a round that not all members have answered.
 AGAIN_S = 0.25
 
 logger = logging.getLogger(__name__)
 
 
 class Core(Protocol):
-    """What is asked of the Raft core."""
-
     def now(self) -> float: ...
     def current_term(self) -> int: ...
     def leader_id(self) -> str | None: ...
@@ -49,7 +47,7 @@ class Core(Protocol):
 
 
 class Rounds(Protocol):
-    """What is asked of the rounds of messages."""
+    """The part of `_read_index.Rounds` that rejoining uses."""
 
     @property
     def begun(self) -> int: ...
@@ -59,7 +57,7 @@ class Rounds(Protocol):
 
 @dataclass
 class _Admission:
-    """A leader's way of letting one node vote again; `round` must have been answered by all."""
+    """The leader's progress in readmitting one node. Every other member must answer `round`."""
 
     term: int
     round: int
@@ -68,13 +66,13 @@ class _Admission:
 
 
 class Rejoin:
-    """One node's part, on both sides.
+    """Both sides of rejoining: the rejoining node's and the leader's.
 
     Args:
         rejoining: whether this node has no vote.
-        durable_index: up to where this node's disk holds its log.
-        on_admitted: called once when this node may vote again; what it does must be durable when it
-            returns.
+        durable_index: returns the last log index that is durable on this node.
+        on_admitted: called once when this node regains its vote. It must record that durably before
+            it returns.
     """
 
     def __init__(
@@ -93,21 +91,21 @@ class Rejoin:
         self._rounds = rounds
         self._durable_index = durable_index
         self._on_admitted = on_admitted
-        # Of peers without a vote: up to where their disk holds the log of this leader in this term.
+        # For each rejoining peer: the term of its latest ack, and the highest index acknowledged.
         self._match: dict[str, tuple[int, int]] = {}
         self._admissions: dict[str, _Admission] = {}
-        self._ready: set[str] = set()  # of them, those that are linked to every member
+        self._ready: set[str] = set()  # rejoining peers that are linked to every member
         members.listeners.append(self._restart_admissions)
         self._said_ready_at = 0.0
 
     def has_vote(self, node: Any) -> bool:
-        """Whether what a peer says counts; True until it is heard that it does not."""
+        """Whether a peer's acks and votes count: True unless its hello said it is rejoining."""
         return node.id not in self._match
 
     def match_index(self, node: Any) -> int | None:
-        """Of a peer without a vote: up to where its disk is known to hold this leader's log.
+        """The highest index that a rejoining peer has stored; None for any other peer.
 
-        What it acknowledged in an earlier term says nothing: another leader may have replaced it.
+        Acks from an earlier term count as 0, because another leader may have replaced the entries.
         """
         if node.id not in self._match:
             return None
@@ -127,7 +125,7 @@ class Rejoin:
         return index == self._members.configuration.index == self._members.committed.index
 
     def linked(self, node: Any, *, rejoining: bool) -> None:
-        """A peer has said, on a new link, whether it has a vote."""
+        """Resets what is known about a peer, given whether it reports that it is rejoining."""
         self._admissions.pop(node.id, None)
         self._match.pop(node.id, None)
         self._ready.discard(node.id)
@@ -136,12 +134,12 @@ class Rejoin:
             logger.warning("node %s is rejoining and cannot vote until it has caught up", node)
 
     def acked(self, node: Any, index: int) -> None:
-        """A peer without a vote holds the log of this leader durably up to an index."""
+        """Records that a rejoining peer has stored this leader's log up to an index."""
         known = self.match_index(node) or 0
         self._match[node.id] = (self._core.current_term(), max(known, index))
 
     def pump(self) -> None:
-        """In every pass: asks for this node's vote, or gives peers theirs whose time has come."""
+        """Runs in every pass: requests this node's readmission, and advances that of its peers."""
         if self.rejoining:
             self._say_ready()
         for node in self._members.peers:
@@ -172,7 +170,7 @@ class Rejoin:
             return
         admission = self._admissions.get(node.id)
         if admission is None or admission.term != core.current_term():
-            # A round that is begun from now on.
+            # Only a round that begins after this point counts.
             admission = _Admission(core.current_term(), self._rounds.begun + 1, core.now())
             self._admissions[node.id] = admission
             self._ask()
@@ -207,7 +205,8 @@ class Rejoin:
             or self._durable_index() < message["index"]
         ):
             return
-        # It may have voted in this term before; whoever leads it has got all the votes it needed.
+        # This node may have voted in this term and forgotten it. The leader has already won the
+        # term, so recording a vote for it is safe and prevents a second vote.
         core.vote_for(node)
         self.rejoining = False
         logger.warning("this node has caught up to entry %d and can vote again", message["index"])

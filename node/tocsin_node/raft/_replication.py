@@ -23,7 +23,7 @@ class _Follower:
 
 
 def lost_data(node_id: str, loss: str) -> str:
-    """The fault of a node that has to rejoin."""
+    """The fault message for a node that has lost data and must rejoin."""
     return f"its data folder is an older copy or has lost data ({loss}); {recovery_advice(node_id)}"
 
 

@@ -1,17 +1,16 @@
-"""What must be true of messages between the core and any transport. Sends and receives nothing
-itself.
+"""Safety checks on the messages between PySyncObj and the transport.
 
-PySyncObj's own handling loses acknowledged entries in three ways, each closed here:
+PySyncObj alone can lose acknowledged entries in three ways. These rules prevent them:
 
-- A successful ack leaves only when the entries it speaks of are durable; until then it is held. A
-  leader counts itself too, so an ack for entries that are not durable here yet is parked. The sign
-  of life in an ack passes at once: a slow disk must not look like a dead node.
-- Acks carry the term they were given in, and one of another term is not counted: the follower may
-  have been made to drop the entry since.
-- Entries a follower already holds are never removed to be added again. A message sent twice, or
-  overtaken, would otherwise cut off later entries that were acknowledged and perhaps committed.
+- A follower holds a successful ack until its entries are durable. A leader counts its own copy, so
+  it parks an ack for entries that it has not synced yet. In both cases an ack without progress is
+  passed on, so that a slow disk does not look like a dead node.
+- Acks carry their term, and an ack from another term is ignored, because the follower may have
+  truncated the entry since.
+- A follower never truncates entries that match the leader's. Otherwise a duplicated or reordered
+  message would remove later entries that were acknowledged and perhaps committed.
 
-And a vote counts once, however often it comes.
+The rules also count each peer's vote only once.
 """
 
 from __future__ import annotations
@@ -31,8 +30,6 @@ logger = logging.getLogger(__name__)
 
 
 class Core(Protocol):
-    """What the rules ask of the Raft core."""
-
     def current_term(self) -> int: ...
     def is_leader(self) -> bool: ...
     def commit_index(self) -> int: ...
@@ -44,7 +41,7 @@ class Core(Protocol):
 
 
 class MessageRules:
-    """Stands between one core and its transport, in both directions.
+    """Filters the incoming and outgoing messages of one Raft core.
 
     Args:
         on_progress: called after each message that leaves the core something to do.
@@ -63,17 +60,17 @@ class MessageRules:
         self._core = core
         self._journal = journal
         self._on_progress = on_progress
-        # Acks of ours for entries that are not durable here yet.
+        # This node's acks for entries that it has not synced yet.
         self._held: deque[tuple[Any, Message]] = deque()
-        # The newest ack of each peer that runs ahead of this leader's own disk.
+        # Each peer's latest ack for entries that this leader has not synced yet.
         self._parked: dict[Any, tuple[Message, Deliver]] = {}
-        # Where each peer's refusals have led so far, with the term; until it accepts something.
+        # Per peer: the term and lowest next index of its rejections since its last successful ack.
         self._refused: dict[Any, tuple[int, int]] = {}
         self._votes_term = 0
         self._voters: set[Any] = set()
 
     def outgoing(self, node: Any, message: Message) -> bool:
-        """Stamps a message that the core sends; False if it must wait for the journal."""
+        """Adds the term to an outgoing ack. Returns False if the ack is held for a sync."""
         if message["type"] != "next_node_idx":
             return True
         message.setdefault("term", self._core.current_term())
@@ -86,7 +83,7 @@ class MessageRules:
         return False
 
     def release(self) -> None:
-        """Sends and counts what has waited for the disk; to be called after each sync."""
+        """Sends held acks and counts parked ones that are now durable. Call it after each sync."""
         term = self._core.current_term()
         while self._held and (
             self._held[0][1]["term"] != term or self._is_durable(self._held[0][1])
@@ -101,7 +98,7 @@ class MessageRules:
                 self._ack(node, parked, deliver)
 
     def forget(self, node: Any) -> None:
-        """Drops what has waited of a peer whose disk was lost: it does not hold that any more."""
+        """Drops the parked ack of a peer that has lost its data or left the group."""
         self._parked.pop(node, None)
 
     def peers_ahead(self, index: int) -> list[str]:
@@ -117,7 +114,7 @@ class MessageRules:
         return bool(ack["next_node_idx"] - 1 <= self._journal.durable_index)
 
     def incoming(self, node: Any, message: Message, deliver: Deliver) -> None:
-        """Hands a peer's message to the core, changed or not, or drops it."""
+        """Passes a peer's message to the core, possibly adjusted, or drops it."""
         kind = message.get("type")
         if kind == "append_entries" and "prevLogIdx" in message:
             self._append(node, message, deliver)
@@ -148,7 +145,7 @@ class MessageRules:
                 self.check_leader_entry(node, matched, message["prevLogTerm"])
             if message["entries"]:
                 self.check_leader_entry(node, *message["entries"][-1][1:])
-            deliver(node, message)  # The core refuses it and says where to go on.
+            deliver(node, message)  # The core rejects it and replies with the index to retry.
             return
         entries = message["entries"]
         held = 0
@@ -158,9 +155,9 @@ class MessageRules:
             matched = index
             held += 1
         if held == len(entries) and self._journal.last_index > matched:
-            # Nothing new, and our log goes on: without a position the core takes only term, leader
-            # and commit index from it, and truncates nothing. What follows `matched` is not
-            # verified.
+            # The entries are all duplicates, and our log is longer. Deliver a heartbeat without a
+            # log position, so that the core truncates nothing. Entries after `matched` are not
+            # verified, so the commit index stops there.
             commit_index = min(message["commit_index"], matched)
             heartbeat = {"type": "append_entries", "term": message["term"]}
             deliver(node, heartbeat | {"commit_index": commit_index})
@@ -204,7 +201,7 @@ class MessageRules:
                 self._parked[node] = (message, deliver)
             message = message | {"success": False, "reset": False}
         if message["reset"]:
-            # Refusals of what was sent further on come later, and must not undo a step back.
+            # Rejections of later messages are still in flight, and must not raise the next index.
             term, lowest = self._refused.get(node, (0, 0))
             if term == message["term"]:
                 message = message | {"next_node_idx": min(lowest, message["next_node_idx"])}
@@ -214,10 +211,10 @@ class MessageRules:
         sent_up_to = self._core.next_index(node)
         deliver(node, message)
         if message["success"] and not message["reset"]:
-            # The core moves back to the ack and would send again all that is still on its way.
+            # The core resets the next index to the ack, and would resend the entries in flight.
             self._core.keep_next_index(node, sent_up_to)
-        # A refusal that comes late must not take the leader back to entries that the peer is known
-        # to hold: with those gone into a snapshot, it would offer that snapshot for ever.
+        # A late rejection must not move the next index below the match index. If those entries were
+        # compacted, the leader would offer the peer a snapshot forever.
         self._core.keep_next_index(node, (self._core.match_index(node) or 0) + 1)
 
     def _vote(self, node: Any, message: Message, deliver: Deliver) -> None:
@@ -230,8 +227,8 @@ class MessageRules:
             deliver(node, message)
 
     def adopt_term(self, node: Any, term: int, deliver: Deliver) -> None:
-        """Moves the core to a newer term that a peer is in; it follows nobody then."""
+        """Advances the core to a peer's newer term, as a follower with no known leader."""
         if term > self._core.current_term():
-            # A vote request that nobody can grant: the core adopts the term, and only that.
+            # Fake a vote request that cannot be granted, so that the core only adopts the term.
             nothing = {"last_log_index": -1, "last_log_term": -1}
             deliver(node, {"type": "request_vote", "term": term} | nothing)

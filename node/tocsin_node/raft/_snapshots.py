@@ -1,16 +1,15 @@
-"""When snapshots are made, sent, installed and compared, on the node's loop. Files: snapshot.py.
+"""Takes, sends, installs and compares snapshots. The file format is in storage/snapshot.py.
 
-A checkpoint is due after so many entries or bytes of log since the last one, counted from the log
-alone; so all members with equal options take theirs after the same entries. That is what makes
-their digests comparable: each member tells the others the digest of its state at each checkpoint,
-and whoever finds itself against a majority of the whole group stops. A running hash over the
-entries would be cheaper, but the log's own rules already make entries equal; what can differ is the
-state that they led to, and encoding it for the snapshot yields its digest for nothing.
+A checkpoint is due after a set number of log entries or bytes. That depends only on the log, so
+members with the same options take checkpoints after the same entries. They exchange a digest of the
+state at each checkpoint, and a member that disagrees with a majority stops. A running hash of the
+entries would not do: Raft already keeps logs equal, and it is the resulting state that can diverge.
+The digest is a by-product of encoding the snapshot.
 
-A follower that needs entries which the leader no longer keeps is sent the newest snapshot file, a
-few chunks ahead of what it has confirmed. Nothing of it is held in memory at either end. The
-follower checks the file. If it asks for all of it again, the leader checks its own copy. A file
-that is damaged, missing or unreadable is replaced with a snapshot of the present state.
+A follower that needs compacted entries is sent the newest snapshot file, with a few chunks in
+flight. Neither end holds the file in memory. The follower verifies it. If the follower asks for the
+whole file again, the leader verifies its own copy. A damaged, missing or unreadable file is
+replaced with a snapshot of the current state.
 """
 
 from __future__ import annotations
@@ -48,20 +47,20 @@ from tocsin_node.runtime.tasks import spawn
 
 CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * CHUNK_BYTES
-# Without progress for so long, a transfer goes on from what was confirmed last.
+# After this long without progress, a transfer resumes from the last acknowledged offset.
 RESEND_S = 2.0
-# The thread that encodes works for so long at a time, or for a chunk, and then rests for as many
-# times as long as it has worked and waited: the loop needs the interpreter, and all nodes of a
-# machine encode at once.
+# The snapshot thread encodes for WORK_S (at least one chunk), then sleeps for RESTS times the
+# elapsed time. The event loop needs the GIL, and all nodes on a machine take their snapshots at
+# once.
 WORK_S = 0.0005
 RESTS = 3
-RESTS_AWAITED = 1  # for a backup, a follower or the next checkpoint
+RESTS_AWAITED = 1  # replaces RESTS when a backup, a follower or the next checkpoint is waiting
 REST_MAX_S = 0.2
-# While the rest of the node has much to do, it takes up to so many more rests of that length. The
-# log is whole without the snapshot, and most herds are over sooner than half a minute.
+# While the process is busy, a snapshot sleeps for REST_MAX_S up to this many more times. Delay is
+# safe because the log is complete, and most herds end within these 30 seconds.
 LONG_RESTS_MAX = 150
-BUSY_SHARE = 0.15  # of a core
-# Entries by which a node may be behind what is committed when it begins to encode a state.
+BUSY_SHARE = 0.15  # the share of one core above which the other threads count as busy
+# A node that has more committed entries than this to apply postpones encoding a snapshot.
 BEHIND_MAX = 100
 # A node whose snapshot files fail this often within this time is unfit to lead.
 FAULTS_MAX = 3
@@ -72,8 +71,6 @@ logger = logging.getLogger(__name__)
 
 
 class Core(Protocol):
-    """What is asked of the Raft core."""
-
     def now(self) -> float: ...
     def is_leader(self) -> bool: ...
     def is_connected(self, node: Any) -> bool: ...
@@ -89,7 +86,7 @@ class Core(Protocol):
 
 @dataclass
 class _Transfer:
-    """A snapshot on its way to a follower."""
+    """The progress of sending a snapshot to one follower."""
 
     snapshot: Snapshot
     fd: int
@@ -100,11 +97,11 @@ class _Transfer:
 
 
 class Snapshots:
-    """One node's part. Owns the snapshot files while the node runs.
+    """Manages this node's snapshots, and owns their files while the node runs.
 
     Args:
         kept: the complete snapshots, newest first.
-        run: has a function run in another thread; on_fatal ends the node.
+        run: runs a function in the snapshot thread.
     """
 
     def __init__(
@@ -156,9 +153,10 @@ class Snapshots:
         self._fault_times: deque[float] = deque(maxlen=FAULTS_MAX)
         self._verifying = False
         self._replacing = False  # a discarded file is still in the folder
-        self._aside_count = 0  # what the thread does, and what waits for it
-        self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()  # not complete yet
-        self._put_off: tuple[Base, Captured] | None = None  # to be written once this node caught up
+        self._aside_count = 0  # tasks running or queued in the snapshot thread
+        # captures in progress
+        self._copies: deque[tuple[Captured, asyncio.Future[Captured]]] = deque()
+        self._put_off: tuple[Base, Captured] | None = None  # to write once this node has caught up
         self._transfers: dict[Any, _Transfer] = {}
         self._incoming: Incoming | None = None
         self._incoming_base: Base | None = None
@@ -190,7 +188,7 @@ class Snapshots:
     def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
         if self._put_off is not None:
-            self._write()  # After that much log it has waited long enough.
+            self._write()  # A whole checkpoint interval has passed, so stop postponing it.
         self._overdue = self._busy
         if self._busy:
             return  # One is being written; the next one covers this.
@@ -207,7 +205,7 @@ class Snapshots:
         copied.add_done_callback(partial(self._guard, partial(self._copied, Base(index, term))))
 
     def _capture(self) -> asyncio.Future[Captured]:
-        """Has the present state copied, a part in each pass, and nothing applied until then."""
+        """Starts copying the state, one part per pass. No entry is applied until it is done."""
         future: asyncio.Future[Captured] = asyncio.get_running_loop().create_future()
         self._copies.append((self._hooks.capture(), future))
         self._on_progress()
@@ -219,10 +217,10 @@ class Snapshots:
         return bool(self._copies)
 
     def go_on(self) -> None:
-        """Copies the next part of the state, if there is any to be copied.
+        """Copies the next part of the state, and writes a postponed snapshot after catching up.
 
-        Begins to write what is copied when this node has caught up: after a start all would be held
-        up by encoding states, while nobody can serve yet.
+        Writing is postponed because after a restart every node would be encoding a snapshot while
+        none can serve yet.
         """
         if self._put_off is not None and not self._is_behind():
             self._write()
@@ -256,7 +254,7 @@ class Snapshots:
         try:
             snapshot: Snapshot = future.result()
         except OSError as error:
-            # Nothing is lost: the journal is whole, and the next checkpoint tries again.
+            # Nothing is lost: the journal is complete, and the next checkpoint tries again.
             logger.error("%s: a snapshot could not be written: %s", self._id, error)
             self._failed_at = self._core.now()
             if self._replacing:
@@ -275,7 +273,7 @@ class Snapshots:
         self._kept = sorted([snapshot, *others], key=lambda kept: kept.at, reverse=True)[:KEPT]
         oldest = self._kept[-1].at
         if len(self._kept) == KEPT:
-            # What a follower will ask for after the snapshot it is being sent stays too.
+            # Keep the entries that a follower will need after the snapshot that it is receiving.
             bounds = [transfer.snapshot.at for transfer in self._transfers.values()]
             self._remove(self._journal.compact(min([oldest, *bounds])), self._kept)
         elif self._replacing:
@@ -291,7 +289,7 @@ class Snapshots:
         self._aside(remove).add_done_callback(partial(self._guard, _result))
 
     async def backup(self, path: Path) -> Snapshot:
-        """Writes the state as it is now to a file outside; checkpoints go on meanwhile."""
+        """Writes the current state to a backup file. Checkpoints continue meanwhile."""
         index = self._core.applied_index()
         term = self._journal.term_at(index)
         if term is None:
@@ -306,7 +304,7 @@ class Snapshots:
         deque(self._until_closed(self._store.verify(snapshot)), maxlen=0)
 
     def _aside(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
-        """Has the thread do something, after all that it was given before."""
+        """Queues a function for the snapshot thread, which runs them in order."""
         self._aside_count += 1
         future = self._run(function)
         future.add_done_callback(self._done_aside)
@@ -316,7 +314,7 @@ class Snapshots:
         self._aside_count -= 1
 
     def _may_rest(self) -> bool:
-        """Whether nobody waits for the thread that writes a snapshot.
+        """Whether the snapshot thread may slow down, because nothing is waiting for it.
 
         The log grows and the captured state stays in memory, so an overdue one is not deferred.
         """
@@ -339,7 +337,8 @@ class Snapshots:
             self.comparison.handle_request(message)
             return
         if message["form"] != self._hooks.form:
-            return  # a member of another release: its bytes say nothing about ours
+            # Another release encodes the state differently, so its digest is not comparable.
+            return
         index = message["index"]
         self._note_digest(node.id, index, message["digest"])
         if message["answer"]:
@@ -378,7 +377,7 @@ class Snapshots:
     # Sending.
 
     def send(self, node: Any) -> bool:
-        """In place of entries that are not kept any more: the next chunks of a snapshot.
+        """Sends the next snapshot chunks to a follower that needs compacted entries.
 
         Returns:
             Whether it sent a message, which also tells the follower that its leader is alive.
@@ -532,7 +531,7 @@ class Snapshots:
         base = Base(message["index"], message["index_term"])
         applied = self._core.applied_index()
         if base.at <= applied or self._journal.term_at(base.at) == base.term:
-            # Everything up to there is held already, and so is what is applied: it is committed.
+            # This node already has these entries. Applied ones are committed, so they match too.
             match = max(base.at, applied)
             ack = {"type": "next_node_idx", "next_node_idx": match + 1}
             self._core.send(node, ack | {"reset": False, "success": True})
@@ -543,7 +542,7 @@ class Snapshots:
                     raise OSError(errno.ENOSPC, "the journal is out of disk space")
                 self._take_chunk(base, message)
             except OSError as error:
-                # Its disk may be full. Nothing is lost: it begins again when the leader goes on.
+                # The disk may be full. The transfer restarts when the leader sends its next chunk.
                 logger.error("%s: a snapshot cannot be received: %s", self._id, error)
                 self._drop_incoming()
         offset = 0
@@ -598,7 +597,7 @@ class Snapshots:
             logger.error("%s: cannot install the received snapshot: %s", self._id, error)
             return
         if snapshot.at <= self._core.applied_index():
-            return  # Another leader had the entries after all.
+            return  # Another leader supplied the entries in the meantime.
         if self._journal.term_at(snapshot.at) != snapshot.term:
             segments = self._journal.replace(snapshot.base)
             self._kept = [snapshot]
@@ -613,7 +612,7 @@ class Snapshots:
         self.comparison.reached(snapshot.at)
         self._on_progress()
 
-    # The end.
+    # Shutdown.
 
     def close(self) -> None:
         self._closed = True
@@ -635,11 +634,11 @@ class Snapshots:
     def _guard(
         self, callback: Callable[[asyncio.Future[Any]], None], future: asyncio.Future[Any]
     ) -> None:
-        """asyncio would log an exception of a callback and go on."""
+        """Runs a done callback, and stops the node if it raises. asyncio would only log that."""
         if future.cancelled():
             return
         if self._closed:
-            future.exception()  # Nobody is left to hear of it.
+            future.exception()  # Retrieve it, so that asyncio does not log it.
             return
         try:
             callback(future)
@@ -648,7 +647,7 @@ class Snapshots:
 
 
 def _at_leisure(chunks: Iterator[bytes], may_rest: Callable[[], bool]) -> Iterator[bytes]:
-    """The chunks, with pauses in which others of the process have the interpreter."""
+    """Yields the chunks, sleeping between them so that other threads get the GIL."""
     began, others, long_rests = time.monotonic(), _Others(), 0
     for chunk in chunks:
         yield chunk
@@ -662,7 +661,7 @@ def _at_leisure(chunks: Iterator[bytes], may_rest: Callable[[], bool]) -> Iterat
 
 
 class _Others:
-    """The other threads of this process, as seen by the one that asks."""
+    """Measures the CPU use of this process, excluding the calling thread."""
 
     def __init__(self) -> None:
         self._since = time.monotonic()
@@ -670,7 +669,7 @@ class _Others:
         self._busy = False
 
     def are_busy(self) -> bool:
-        """Whether they had much to do lately: in the last `REST_MAX_S` or more."""
+        """Whether the other threads were busy in the last interval of at least `REST_MAX_S`."""
         now = time.monotonic()
         if now - self._since >= REST_MAX_S:
             used_s = self._cpu_s()

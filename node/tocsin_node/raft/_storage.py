@@ -25,7 +25,7 @@ from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotS
 from tocsin_node.raft.storage.syncer import Syncer
 
 SWITCH_INTERVAL_S = 0.0005
-# After so many bytes of a snapshot, its reader says how far it is.
+# Progress is logged each time this many bytes of a snapshot have been read.
 PROGRESS_BYTES = 64 * 1024 * 1024
 
 logger = logging.getLogger("tocsin_node.raft.engine")
@@ -110,8 +110,8 @@ class Storage:
         self._opened.close()
 
     async def _restore(self) -> list[Snapshot]:
-        """Takes the newest snapshot that is whole into use; it comes first in what is returned."""
-        # A thread that encodes or decodes must not keep the loop waiting for its turn.
+        """Loads the newest intact snapshot. Returns it first, followed by the older ones."""
+        # The event loop must not wait long for the GIL while the snapshot thread is working.
         sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
         self.worker = ThreadPoolExecutor(1, thread_name_prefix=f"snapshot-{self.node_id}")
         hooks = self.hooks
@@ -130,7 +130,7 @@ class Storage:
             except (SnapshotDamaged, OSError) as error:
                 logger.error("%s; trying an older snapshot", error)
                 damage = damage or error
-            except msgspec.DecodeError as error:  # its bytes are as another release wrote them
+            except msgspec.DecodeError as error:  # intact, but written by another release
                 raise StartRefused(f"snapshot {snapshot.path} cannot be read: {error}") from error
             else:
                 use()

@@ -17,7 +17,7 @@ class Configuration(msgspec.Struct, frozen=True):
         addresses: for each member, `host:port` by listener, such as "raft" and "api".
         learner: the member that receives the log but is not counted; empty if there is none.
         removed: ids of former members, which are never reused.
-        index: of the entry that holds it; 0 for the founders, who come from the cluster file.
+        index: the log index of its entry; 0 for the founders, who come from the cluster file.
     """
 
     addresses: dict[str, dict[str, str]]

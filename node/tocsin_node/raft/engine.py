@@ -1,11 +1,10 @@
-"""One Raft group of one node: proposals in, results of applied entries out, on the node's event
-loop.
+"""The public interface of one Raft group member. It runs on the node's event loop.
 
-Owns deadlines and rounds. Opening the data folder is in _storage.py, group commit in _proposals.py,
-leadership transfer in _leader_transfer.py, and full disks in storage/disk_monitor.py.
+The engine works in passes: each syncs the journal, ticks the Raft core, applies committed entries
+and appends the next batch of proposals.
 
-It does not forward (NotLeader names the leader), guess an unknown outcome or interpret commands. It
-stops after an exception in the apply step or a failed sync.
+It does not forward proposals (NotLeader names the leader), guess an unknown outcome or interpret
+commands. It stops after an exception in the apply step or a failed sync.
 """
 
 from __future__ import annotations
@@ -113,17 +112,17 @@ __all__ = [
     "WrongDataDir",
 ]
 
-# A pass runs after every reason for one. Otherwise the engine sleeps until the core's next
-# deadline, within these bounds: waking up is most of an idle node's cost.
+# A pass runs after every event. Otherwise the engine sleeps until the core's next deadline, within
+# these bounds, because wake-ups are most of an idle node's cost.
 SLEEP_MIN_S = 0.020
 SLEEP_MAX_S = 0.250
-# After a longer gap between passes, what peers sent meanwhile is read before deadlines are judged.
+# After a gap this long between passes, pending messages are read before deadlines are checked.
 STALL_S = 0.150
 DISK_CHECK_S = 1.0
-# How often a node that is behind what is committed says how far it is.
+# How often a node logs its backlog while it has over CATCH_UP_ENTRIES entries to apply.
 CATCH_UP_SAY_S = 2.0
 CATCH_UP_ENTRIES = 10_000
-# A link on which nothing comes for so long, and for four elections, is given up.
+# A silent link is closed after this long, or after four election timeouts if that is longer.
 SILENCE_S = 4.0
 
 logger = logging.getLogger(__name__)
@@ -135,7 +134,7 @@ _decode_batch = msgspec.msgpack.Decoder(tuple[int, list[bytes]]).decode
 
 
 def commands_of(entry: bytes) -> tuple[int, list[bytes]] | None:
-    """The time and commands of a log entry; None for an entry of Raft's own."""
+    """The timestamp and commands of a log entry; None for a no-op or membership entry."""
     return _decode_batch(memoryview(entry)[1:]) if entry[:1] == REGULAR else None
 
 
@@ -146,27 +145,27 @@ class Engine:
         node_id: this node, one of `peers` or `listed`.
         peers: the founders, as node id to Raft address `host:port`.
         listed: all addresses in the local cluster file; see `Members`.
-        data_dir: folder of this node alone; made on the first start.
+        data_dir: this node's data folder; created on the first start.
         apply: called for each committed entry, in log order, with the entry's log index, its stamp
             and its commands; returns a result per command. Called again for the whole log after a
             restart.
         stamp: cluster time (UTC milliseconds) for a batch that is about to be appended.
-        on_fatal: called once if the node must end: the state machine raised, the disk failed, or a
-            bug showed. The engine has stopped by then.
+        on_fatal: called once if the node must exit because of an exception in the state machine, a
+            disk failure or a bug. The engine has stopped by then.
         cluster_id: bound to the data folder together with the node id.
         tls: with it, links between nodes are encrypted and both ends prove who they are; without
             it, every address must be on loopback.
-        fit: whether this node should lead if it can; asked when leadership is about to move.
-        clock: carries cluster time on heartbeats, takes in what the others' clocks say, and judges
-            who should not lead by its clock or its time zone database; None for none of it.
-        snapshot: how to take the state, and how to replace it; without it the log grows for ever.
-        first_index: where the log of a new cluster starts, equal on all nodes: log indexes are
-            fencing tokens, and must go on rising when a new cluster meets old targets.
-        schema: how much of the language of commands this node understands; its peers are told.
+        fit: whether this node is fit to lead; checked in elections and leadership transfers.
+        clock: supplies cluster time for heartbeats, receives the peers' clock readings, and judges
+            fitness to lead by clock and tzdata. None disables all of these.
+        snapshot: captures and restores the state. Without it, the log is never compacted.
+        first_index: the first log index of a new cluster, the same on all nodes. Log indexes are
+            fencing tokens, so they must exceed those that external systems have already seen.
+        schema: the newest command schema that this node supports; sent to its peers.
         rejoin: this node's disk was lost; it has no vote until it has caught up (_rejoin.py).
         shard_id: tells this group's folders and links from those of the cluster's other groups.
-        disk, new_syncer, new_links: how files are written, who waits for the disk, and what carries
-            messages to the peers.
+        disk, new_syncer, new_links: the file operations, journal syncer and transport, which tests
+            can replace.
     """
 
     def __init__(
@@ -231,7 +230,7 @@ class Engine:
         self._kicked = False
         self._last_pass = 0.0
 
-        self._proposals: Proposals  # from the start on
+        self._proposals: Proposals  # set by `start`
         self._rounds_kicked = False
         self._turns: list[asyncio.Future[None]] = []
 
@@ -241,7 +240,7 @@ class Engine:
 
         self._encode = msgspec.msgpack.Encoder().encode
 
-    # Life.
+    # Starting and stopping.
 
     async def start(self, *, listen: str | None = None) -> None:
         """Claims the folder, reads the journal, listens, and joins the group.
@@ -250,7 +249,7 @@ class Engine:
             listen: the local `host:port`, if it differs from the address that peers dial.
 
         Raises:
-            StartRefused: one of its kinds; nothing is left running or held.
+            StartRefused: nothing is left running or locked.
             JournalFailed: the disk cannot be read or written.
         """
         if self._core is not None:
@@ -344,7 +343,7 @@ class Engine:
         self._on_timer()
 
     async def stop(self, *, handover: bool = False) -> None:
-        """Leaves the group. Waiters learn whether their proposal had entered the log.
+        """Stops this member. Pending proposals fail with an error that says if they were logged.
 
         Args:
             handover: a leader first tries, for about a second, to make another node the leader.
@@ -380,12 +379,12 @@ class Engine:
     ) -> list[object]:
         """Appends commands to the log and waits until they are committed and applied here.
 
-        They travel in one entry if they fit in one (`max_batch_ops`, `max_batch_bytes`), with
-        others' if there is room; else in several, in order.
+        They share one entry, possibly with other proposals, if they fit `max_batch_ops` and
+        `max_batch_bytes`. Otherwise they are split over several entries, in order.
 
         Args:
             timeout: seconds until the call gives up.
-            reserved: may use the reserved share of the queue; for what must not be refused.
+            reserved: may use the reserved queue capacity and disk space; for internal work.
 
         Returns:
             What `apply` returned for each command.
@@ -393,7 +392,8 @@ class Engine:
         Raises:
             NotLeader, Overloaded, DiskFull, OperationTooLarge, EngineStopped: nothing entered the
                 log.
-            OutcomeUnknown: some of it did, and leadership or the time ended before the result came.
+            OutcomeUnknown: some commands were appended, and then leadership was lost or time ran
+                out.
         """
         if not commands:
             return []
@@ -409,8 +409,7 @@ class Engine:
     async def read_barrier(self, *, timeout: float = 5.0) -> int:
         """Waits until the local state holds every write acknowledged before the call.
 
-        That takes a round of messages to a majority, which all callers that wait share. Nothing
-        enters the log.
+        This takes one leadership round, which concurrent callers share. Nothing is written.
 
         Returns:
             A log index that is applied here and covers those writes.
@@ -419,16 +418,16 @@ class Engine:
             NotLeader: this node does not lead, or that could not be confirmed within `timeout`
                 seconds.
         """
-        # What this leader has acknowledged it had applied; and what earlier ones acknowledged comes
-        # before the first entry of its term, without which applied it does not serve. So nobody
-        # waits here for what is committed and was told to nobody yet: in a herd that is a lot.
+        # The applied index is enough. This leader applies a write before acknowledging it, and
+        # serves only after applying all entries of earlier terms. So a read need not wait for
+        # entries that are committed but not yet acknowledged, of which a herd has many.
         self._check_serving()
         index = self.applied_index
         await self._round(timeout)
         return index
 
     async def confirm_leadership(self, *, timeout: float = 5.0) -> None:
-        """Returns once a majority has followed this leader in a round begun after the call.
+        """Returns once a majority has confirmed this leader in a round begun after the call.
 
         Raises:
             NotLeader: this node does not lead, or that could not be confirmed within `timeout`
@@ -472,18 +471,18 @@ class Engine:
         return "" if self._folder is None else self._folder.cluster_incarnation
 
     async def transfer(self, target: str | None = None, *, timeout: float = 5.0) -> str:
-        """Makes another node the leader; proposals wait meanwhile, and then meet NotLeader.
+        """Makes another node the leader. Proposals wait meanwhile, and then fail with NotLeader.
 
         Args:
             target: node id; None for any that is reachable, fit and caught up.
-            timeout: seconds for all of it.
+            timeout: seconds for the whole transfer.
 
         Returns:
             Id of the node that leads now.
 
         Raises:
             NotLeader: this node does not lead.
-            TransferFailed: and why; unless its reason is NOT_TAKEN_OVER this node still leads.
+            TransferFailed: this node still leads, unless the reason is NOT_TAKEN_OVER.
         """
         self._check_serving()
         assert self._handover is not None, "a serving engine has started"
@@ -501,7 +500,7 @@ class Engine:
         if self._folder is not None:
             self._storage.record(self._folder.forbid_downgrade)
 
-    # What this node knows.
+    # Status.
 
     @property
     def node_id(self) -> str:
@@ -597,7 +596,7 @@ class Engine:
         )
 
     def _on_admitted(self) -> None:
-        """This node has its vote again, durably; whoever links to it from now on hears so."""
+        """Durably records that this node has rejoined, and announces that on new links."""
         if self._folder is None or self._transport is None:
             return
         self._storage.record(self._folder.end_rejoin)
@@ -635,7 +634,7 @@ class Engine:
         return self._disk_care is not None and self._disk_care.low
 
     def fitness(self) -> Fitness:
-        """Why this node should not lead, if so; others are told."""
+        """Why this node should not lead, if there is a reason. Peers receive it too."""
         reasons = [DISK_LOW] if self.disk_low else []
         if self._snapshots is not None and self._snapshots.keeps_failing:
             reasons.append("its snapshot files keep failing")
@@ -651,7 +650,7 @@ class Engine:
         return self._snapshots.send(node)
 
     def note_call(self) -> None:
-        """Tells a started engine that the API accepted a call, so a herd makes room for more."""
+        """Records that the API accepted a call, so that a herd pauses to let more calls in."""
         self._proposals.call_arrived = True
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
@@ -693,12 +692,12 @@ class Engine:
 
     def _not_leader(self) -> NotLeader:
         leader_id = self.leader_id
-        # A leader that does not serve yet is nobody to ask.
+        # A leader that is not serving yet must not redirect callers to itself.
         return NotLeader(None if leader_id == self._id else leader_id, self.term)
 
     def _submit(self, commands: Sequence[bytes], size: int, *, reserved: bool) -> Proposal:
-        # The last pass has said whether this node serves. If that changed since, the next one ends
-        # what is queued for that term, before anything of it enters the log.
+        # The last pass recorded whether this node is serving. If that has changed, the next pass
+        # fails the proposals queued for that term before any of them enters the log.
         if self._announced_term is None or not self._running:
             self._check_serving()
         if self._disk_care is not None:
@@ -706,8 +705,8 @@ class Engine:
         term = self._announced_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
-    # A pass: have the disk take what messages brought, let the core work, have the disk take what
-    # that appended, tell what changed. The loop goes on while the disk works.
+    # Passes. Each one flushes received entries, ticks the core, flushes what the core appended, and
+    # publishes leadership events. Syncs run in the background.
 
     def _kick(self) -> None:
         if self._running and not self._kicked:
@@ -747,7 +746,7 @@ class Engine:
         self._timer_time = when
 
     def _pass(self) -> None:
-        # Cleared first, so that a reason arising during this pass leads to another.
+        # Cleared first, so that an event during this pass schedules another.
         self._kicked = False
         if not self._running or self._core is None or self._poller is None:
             return
@@ -755,7 +754,7 @@ class Engine:
             if self._loop.time() - self._last_pass > STALL_S:
                 self._poller.read_now()
             if not self._is_running():
-                return  # What was read ended the node.
+                return  # One of those messages stopped the engine.
             self._flush()
             if self._waits_alone():
                 return
@@ -783,7 +782,7 @@ class Engine:
             self._disk_care.flush()
 
     def _on_disk_stuck(self) -> None:
-        """Somebody else can go on; alone it stays, and refuses what is proposed."""
+        """Steps down because the disk is full. A sole voter stays leader and rejects proposals."""
         if not self.members.alone and self._core is not None and self._core.is_leader():
             logger.error("%s: stepping down because the disk is full", self._id)
             self._core.step_down()
@@ -796,12 +795,12 @@ class Engine:
             logger.info("%s: %d committed entries are still to be applied", self._id, behind)
 
     def _waits_alone(self) -> bool:
-        # A sole voter's core counts this node's copy at once, so it gets no turn before the disk
-        # has it. With other voters an ack is parked instead.
+        # A sole voter's core commits an entry at once, so it must not tick until the entry is
+        # durable. With other voters, their acks are parked until then instead.
         return self.members.alone and self._journal is not None and self._journal.dirty
 
     def _on_synced(self) -> None:
-        """The disk has taken what was written last, or will never take anything again."""
+        """Handles the syncer's reply: the last write is durable, or the journal has failed."""
         if not self._running or self._journal is None or self._core is None:
             return
         try:
@@ -814,8 +813,7 @@ class Engine:
             self._fail(error)
 
     def _more_to_do(self) -> bool:
-        # Applying and copying go in slices; and a single node gets no ack that would start the next
-        # pass.
+        # Applying and copying work in slices, and a sole voter gets no ack to trigger a pass.
         core = self._core
         if core is None:
             return False
@@ -826,13 +824,13 @@ class Engine:
         return alone or (behind and not core.applies_later())
 
     def _on_progress(self) -> None:
-        """After a message: what it brought is synced, applied and told in the next pass."""
+        """Schedules a pass to sync, apply and publish what a message brought."""
         self._kick()
 
     # Batches.
 
     def _append_batch(self) -> bool:
-        """Closes the next batch and appends it, if it is time; the core sends it in this pass."""
+        """Appends the next batch if one is ready. The core sends it in the same pass."""
         waiting = self._proposals
         if waiting.in_flight is not None or not waiting.queued_ops:
             return False
@@ -881,7 +879,7 @@ class Engine:
             raise ApplyFailed(index, sha256, f"{type(error).__name__}: {error}") from error
         return results
 
-    # Rounds and turns.
+    # Waiting for leadership rounds and passes.
 
     async def _round(self, timeout: float) -> int:
         """Waits for a round begun after the call; returns its number, or that of a later one."""
@@ -889,7 +887,7 @@ class Engine:
         future: asyncio.Future[int] = self._loop.create_future()
         self._core.rounds.join(future)
         if not self._rounds_kicked:
-            # Whoever else joins in this turn of the loop shares the round.
+            # Other callers in this event loop iteration share the round.
             self._rounds_kicked = True
             self._loop.call_soon(self._begin_round)
 
@@ -930,7 +928,7 @@ class Engine:
     # Leadership.
 
     def _fail_lost(self) -> None:
-        """Ends what waits on a term that this node no longer leads."""
+        """Fails the proposals and reads of a term in which this node no longer leads."""
         leads = self._running and self._core is not None and self._core.is_leader()
         term = self.term if leads else None
         if self._core is not None:
@@ -954,10 +952,10 @@ class Engine:
             for callback in list(self._subscribers):
                 callback(event)
 
-    # The end.
+    # Shutdown.
 
     def _fail(self, error: BaseException) -> None:
-        """Stops the engine on an error that must end the node, and says so once."""
+        """Stops the engine on a fatal error, and reports only the first such error."""
         if not self._running:
             return
         if isinstance(error, NodeRemoved) and self._folder is not None:
@@ -1010,7 +1008,7 @@ class Engine:
 
 
 class _CoreHooks:
-    """Gives the core what it calls without making them public on the engine."""
+    """Exposes the engine's private callbacks to the core."""
 
     def __init__(self, engine: Engine) -> None:
         self.apply_entry = engine._apply_entry

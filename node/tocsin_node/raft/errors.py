@@ -1,4 +1,4 @@
-"""What can go wrong in the Raft layer, drawn as a tree; each says whether anything entered the log.
+"""Errors of the Raft layer. The tree shows whether anything entered the log.
 
 RaftError
   NotLeader            this node may not decide; nothing entered the log
@@ -29,7 +29,7 @@ from pathlib import Path
 
 
 class RaftError(Exception):
-    """Anything the Raft layer raises on purpose."""
+    """The base class of all errors that the Raft layer raises deliberately."""
 
 
 class NotLeader(RaftError):
@@ -59,7 +59,7 @@ class OperationTooLarge(RaftError, ValueError):
     """One operation is larger than an entry may be. Nothing entered the log.
 
     Attributes:
-        size_bytes, limit_bytes: what it was and what is allowed.
+        size_bytes, limit_bytes: the operation's size and the limit.
     """
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
@@ -69,7 +69,7 @@ class OperationTooLarge(RaftError, ValueError):
 
 
 class OutcomeUnknown(RaftError):
-    """The entry was appended, but its fate is not known: repeat under the same request id."""
+    """The entry was appended and may or may not commit. Retry with the same request id."""
 
 
 class EngineStopped(RaftError):
@@ -78,19 +78,19 @@ class EngineStopped(RaftError):
 
 class TransferReason(enum.StrEnum):
     UNKNOWN_TARGET = "UNKNOWN_TARGET"  # not another member of the group
-    NO_TARGET = "NO_TARGET"  # nobody else is there, caught up and fit
+    NO_TARGET = "NO_TARGET"  # no other voter is reachable, caught up and fit
     TARGET_NOT_REACHABLE = "TARGET_NOT_REACHABLE"
     TARGET_NOT_FIT = "TARGET_NOT_FIT"
     TARGET_NOT_CAUGHT_UP = "TARGET_NOT_CAUGHT_UP"
     IN_PROGRESS = "IN_PROGRESS"  # another transfer has not ended
-    NOT_TAKEN_OVER = "NOT_TAKEN_OVER"  # asked, but the target was not seen to lead
+    NOT_TAKEN_OVER = "NOT_TAKEN_OVER"  # the target was asked, but was not seen to win
 
 
 class TransferFailed(RaftError):
     """Leadership was not handed over to the node that was named.
 
     Attributes:
-        reason: why; NOT_TAKEN_OVER alone leaves open who leads now.
+        reason: the cause. After any but NOT_TAKEN_OVER, this node still leads.
     """
 
     def __init__(self, reason: TransferReason, message: str) -> None:
@@ -157,7 +157,7 @@ class WrongDataDir(StartRefused):
 
 
 class UnsupportedCore(StartRefused):
-    """Another PySyncObj version than the one whose private parts were read."""
+    """The installed PySyncObj version is not the supported one."""
 
 
 def rejoin_command(node_id: str) -> str:
@@ -181,7 +181,7 @@ class FileDamaged(StartRefused):
 
 
 class JournalDamaged(FileDamaged):
-    """A journal file holds something that was never written.
+    """A journal file is corrupt or missing.
 
     Attributes:
         path, offset: file, and the byte at which its first damaged record starts.
@@ -194,7 +194,7 @@ class JournalDamaged(FileDamaged):
 
 
 class SnapshotDamaged(FileDamaged):
-    """A snapshot file holds something that was never written.
+    """A snapshot file is corrupt.
 
     Attributes:
         path, offset: file, and the byte at which its first damaged part starts.
@@ -207,11 +207,11 @@ class SnapshotDamaged(FileDamaged):
 
 
 class SnapshotFailed(RaftError):
-    """A snapshot could not be made, or could not be taken into use."""
+    """A snapshot could not be written or loaded."""
 
 
 class StateDiverged(RaftError):
-    """A majority holds another state after the same entry: the node stops.
+    """This node's state differs from a majority's after the same entry, so the node stops.
 
     Attributes:
         index: log index after which the states were compared.
@@ -233,7 +233,7 @@ class JournalFailed(RaftError):
 
 
 class JournalFull(JournalFailed):
-    """There is no room for what was to be written. The journal is as it was; try again later."""
+    """The disk has no room for the write. The journal is unchanged; try again later."""
 
 
 class EntryUnreadable(RaftError):

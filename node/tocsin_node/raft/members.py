@@ -19,8 +19,8 @@ _node: Any = pysyncobj.node  # The library has no type annotations.
 class PeerNode(_node.Node):  # type: ignore[misc]
     """A member of the group: its node id, and its address `host:port`.
 
-    One object stands for each member. So it is looked up by what it is, and its id is an attribute:
-    the library's own nodes run Python for both, dozens of times for each commit.
+    There is one object per member, so it compares and hashes by identity, and `id` is a plain
+    attribute. PySyncObj's versions run Python code, dozens of times per commit.
     """
 
     id: str = ""

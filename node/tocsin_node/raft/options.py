@@ -1,4 +1,4 @@
-"""What the owner of a Raft group gives it and is told by it: values, which decide nothing."""
+"""The options, events and status values that the engine exchanges with its owner."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ class RaftOptions:
     """Timeouts and limits of one group.
 
     Args:
-        election_timeout_ms: least and greatest silence of a leader before an election starts.
+        election_timeout_ms: the range of the random election timeout.
         heartbeat_interval_ms: longest pause between a leader's messages.
-        cut_off_timeout_ms: a leader that a majority has not answered for so long steps down.
+        cut_off_timeout_ms: a leader steps down after this long without replies from a majority.
         connect_retry_ms: pause between attempts to reach a peer.
-        max_batch_ops, max_batch_bytes: where a batch closes; bytes are those of its commands.
-        max_op_bytes: largest single operation; one above max_batch_bytes travels alone.
+        max_batch_ops, max_batch_bytes: the limits of one batch; only command bytes count.
+        max_op_bytes: the largest operation. One above max_batch_bytes gets its own entry.
         max_pending_ops, max_pending_bytes: room for proposals that have no result yet.
         reserved_pending_ops, reserved_pending_bytes: further room, for `reserved=True` alone.
         segment_bytes: size at which the journal starts another file.
         disk_reserve_bytes: room on the disk that is kept for `reserved=True`.
         disk_margin_bytes: free room below which other proposals are refused.
-        snapshot_every_entries, snapshot_every_bytes: a snapshot is taken after so much log; should
-            be equal on all nodes, since it is then that they compare their states.
+        snapshot_every_entries, snapshot_every_bytes: the amount of log between snapshots. Use the
+            same values on all nodes, because they compare their states at each snapshot.
         can_grow: whether the group may have members that its founders do not know.
         found_with_all: whether the first election waits until every founder has connected.
     """
@@ -78,9 +78,8 @@ class RaftOptions:
 class LeaderEvent:
     """What changed about leadership, as this node sees it.
 
-    `elected`: this node now serves: its term's first entry is committed and applied here.
-    `deposed`: it no longer does. `leader_changed`: `leader_id` is another one; None while none is
-    known.
+    `elected`: this node has applied the first entry of its term and is serving. `deposed`: it has
+    stopped serving. `leader_changed`: `leader_id` has changed; it is None while no leader is known.
     """
 
     kind: Literal["elected", "deposed", "leader_changed"]
@@ -102,14 +101,14 @@ class StateDigest:
 
 @dataclass(frozen=True)
 class PeerStatus:
-    """Another member.
+    """This node's view of another member.
 
-    `match_index` is the log index known to be durable there; None on a node that does not lead.
-    `schema` is how much of the language of commands it said it understands; None: it was not linked
-    since this node started. `has_vote`: its disk was not lost, or it has caught up since. `fitness`
-    is what it said of itself lately; None: it did not. `replication_fault` explains why it is not
-    storing the log; it is empty for a healthy node and for one that is merely down. `join_progress`
-    is what a learner or a rejoining node is waiting for; only a leader knows it.
+    `match_index` is the log index known to be durable there; None unless this node leads. `schema`
+    is the newest command schema that it supports; None if it has not connected since this node
+    started. `has_vote` is False while it is rejoining. `fitness` is its recent report on itself, if
+    any. `replication_fault` explains why it is not storing the log; it is empty for a healthy node
+    and for one that is merely down. `join_progress` is what a learner or a rejoining node is
+    waiting for; only a leader knows it.
     """
 
     id: str

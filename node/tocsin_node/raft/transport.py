@@ -1,16 +1,14 @@
-"""Links between the nodes of a cluster: who may be at the other end, and messages to and fro.
+"""Connections (links) between the nodes of a cluster: dialling, authentication and messages.
 
-One link per pair of nodes, called by the node with the greater id. Where members can change, the
-other end calls too if that takes long, because the first may not know it yet.
+Each pair of nodes has one link, dialled by the node with the greater id. If membership can change,
+the other node dials too after a delay, because the first may not know about it yet.
 
-With TLS both ends prove who
-they are by certificate (certs.py); without it every address must be on loopback. Then each says
-hello, and a peer of another cluster, under another id, or with another data folder than before is
-refused: both sides log one line with the reason.
+With TLS, both ends authenticate by certificate (security/certs.py). Without it, every address must
+be on loopback. Each end then sends a hello. A peer with the wrong cluster, id or data folder is
+refused, and both ends log the reason.
 
-Owns sockets, frames in progress, and what waits to be sent; all of it is bounded. A peer that
-sends what no node sends, or does not read what it asked for, loses its link. Knows nothing of
-Raft beyond the names of messages, never waits, and unpickles nothing.
+All buffers are bounded. A peer that sends an invalid frame or stops reading is disconnected. This
+module never blocks, unpickles nothing, and does not interpret Raft messages.
 """
 
 from __future__ import annotations
@@ -49,25 +47,25 @@ from tocsin_node.runtime.tasks import essential, keep_running
 from tocsin_node.security import certs
 from tocsin_node.security.certs import NodeName
 
-# From the first byte to hello and back.
+# Time limit for the TLS handshake and the exchange of hellos.
 GREETING_TIMEOUT_S = 5.0
-# Strangers that may be between connecting and hello at one time; the oldest goes first.
+# Maximum incoming connections that have not sent a hello. Above it, the oldest is closed.
 GREETING_LINKS_MAX = 32
 # How often links are looked at for silence and for peers that do not read.
 WATCH_PERIOD_S = 0.25
-# A link is left alone with new log entries while so much waits to be sent on it ...
+# No more log entries are sent on a link while this many bytes are unsent.
 SEND_WINDOW_BYTES = 1024 * 1024
-# ... and is dropped when more than this does: its peer does not read.
+# A link with more unsent bytes than this is closed, because its peer is not reading.
 SEND_LIMIT_BYTES = 4 * _frames.FRAME_BYTES_MAX
-# Work for one link before others get their turn.
+# Bytes read from one link before yielding to the event loop.
 READ_BUDGET_BYTES = 1024 * 1024
 RECV_BYTES = 256 * 1024
 SEND_CHUNK_BYTES = 256 * 1024
-# The same fault of the same peer is logged at most so often.
+# Minimum interval between log lines about the same fault of the same peer.
 LOG_PERIOD_S = 30.0
 # A peer without a link is reported after this long, which leaves time for a restart.
 UNLINKED_WARNING_S = 5.0
-# Retry periods for which the lesser id leaves the call to the greater one.
+# Retry periods that the node with the lesser id waits before it dials too.
 LESSER_WAITS = 3
 
 _KEEP_ALIVE = _frames.encode({"type": "ping", "term": 0, "round": 0})
@@ -78,12 +76,12 @@ _X509_NO_TRUST = (2, 18, 19, 20, 21, 24)
 
 logger = logging.getLogger(__name__)
 
-# The library has no types; naming it Any says so once.
+# PySyncObj has no type annotations.
 _transport: Any = pysyncobj.transport
 
 
 class Refusal(enum.Enum):
-    """Why a link ended that a node of this cluster would not have ended."""
+    """Why a link was refused or closed abnormally. The values are used in log messages."""
 
     PLAINTEXT = "it does not use TLS"
     UNEXPECTED_TLS = "it uses TLS, but this node was started without certificates"
@@ -144,13 +142,13 @@ _REMEDIES = {
 
 @dataclass(frozen=True)
 class Identity:
-    """What this node says of itself.
+    """The identity that this node sends in its hello.
 
     Attributes:
         cluster: the cluster's incarnation, see DataDir.
         rejoining: its disk was lost, and it has no vote.
-        first_index: where its log was made to start; 0: not known.
-        members: the founders' ids, in order; nodes with other ones count other majorities.
+        first_index: its log's initial index; 0 if unknown.
+        members: the founders' ids, sorted. Nodes with other founders would count other majorities.
         backup, new: see DataDir.
     """
 
@@ -175,13 +173,15 @@ class PeerMemory(Protocol):
 
 @dataclass(frozen=True)
 class TransportOptions:
-    """
+    """Addresses and timeouts of the transport.
+
+    Args:
     Args:
         listen: the local `host:port`; by default the node's own address.
         connect_retry_s: pause between attempts to reach a peer.
-        silence_s: a link on which nothing comes for so long is given up. Something is sent on
-            every link in a quarter of it.
-        dials_all: whether peers with greater ids are called too.
+        silence_s: a link that receives nothing for this long is closed. An idle link sends a
+            keep-alive after a quarter of this time.
+        dials_all: whether this node also dials peers with greater ids.
     """
 
     connect_retry_s: float = 0.2
@@ -191,25 +191,25 @@ class TransportOptions:
 
 
 class Transport(_transport.Transport):  # type: ignore[misc]
-    """All links of one node, on the loop it was made on.
+    """All links of one node. It runs on the event loop on which it was created.
 
     Attributes:
         receive: called with each message of a peer. An exception from it ends the node.
-        outgoing: asked before each message is sent; False keeps it back.
+        outgoing: called before each message is sent; False suppresses the message.
         hello_fields: returns extra fields of the hello for a node id.
         check_hello: returns what a peer has lost, which refuses it. An exception ends the node.
-        on_link: called when a peer has been welcomed.
-        on_accepted: called when a peer that has a vote has welcomed this node.
+        on_link: called when this node has accepted a peer's hello.
+        on_accepted: called when a peer that has a vote has accepted this node's hello.
         on_refused: called with a peer's id and a reason that shows that this node's folder is not
             the one that the peer's cluster expects. An exception ends the node.
-        refusals: how often which fault was met.
-        schemas: what each peer that was linked since the start said it understands, by node id.
+        refusals: the number of refusals for each reason.
+        schemas: the command schema that each peer last reported, by node id.
         rejoining: peers that said on their newest link that they have no vote.
         mismatches: why a member and this node refuse each other, by id, until it is linked.
 
     Args:
-        tls: contexts for the listening and the calling side; None for plaintext.
-        schema: how much of the language of commands this node understands; peers are told.
+        tls: the server and client contexts; None for plaintext.
+        schema: the newest command schema that this node supports; sent to its peers.
     """
 
     def __init__(
@@ -256,10 +256,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._logged: dict[tuple[str, Refusal], tuple[float, int]] = {}
         self.refusals: collections.Counter[Refusal] = collections.Counter()
 
-    # Life.
+    # Starting and stopping.
 
     def start(self) -> None:
-        """Listens, and begins to call the peers.
+        """Starts listening and dialling the peers.
 
         Raises:
             AddressInUse, AddressRefused: nothing was started.
@@ -302,10 +302,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.outdated = not certs.is_issued_by(link.certificate, bundle)
 
     def introduce_as(self, identity: Identity) -> None:
-        """What peers hear on new links from now on; those that are linked are told by a message."""
+        """Sets the identity for new links. The caller must notify peers that are already linked."""
         self._identity = identity
         for link in list(self._greeting):
-            link.close()  # The peer may have heard on it what is no longer so.
+            link.close()  # It may have sent the old identity.
 
     def destroy(self) -> None:
         """Ends every link and stops listening; may be called twice."""
@@ -332,14 +332,14 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         return not link.closed
 
     def has_room(self, node: PeerNode) -> bool:
-        """Whether more log entries may be sent now; the loop turns before it changes."""
+        """Whether the link's send buffer has room for more log entries."""
         link = self._links.get(node.id)
         return link is not None and link.waiting_bytes < SEND_WINDOW_BYTES
 
     def is_linked(self, node: PeerNode) -> bool:
         return node.id in self._links
 
-    # Calling and being called.
+    # Dialling and accepting.
 
     async def _call(self, peer: PeerNode) -> None:
         dialer = Dialer(peer.host, peer.port)
@@ -364,7 +364,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         except Unreachable as error:
             logger.debug("node %s at %s cannot be reached: %s", peer.id, peer.address, error)
             return
-        if self.is_linked(peer):  # It called in the meantime.
+        if self.is_linked(peer):  # The peer dialled this node in the meantime.
             sock.close()
         else:
             self._greet(_Link(self, sock, expected=peer))
@@ -392,7 +392,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             except (BlockingIOError, ConnectionError):
                 return
             except OSError as error:
-                # Out of descriptors, for one: the watcher's period is the pause until the next try.
+                # For example, out of file descriptors. Pause before accepting again.
                 logger.warning("a connection could not be accepted: %s", error)
                 self._poller.unsubscribe(fd)
                 self._loop.call_later(WATCH_PERIOD_S, self._listen_again)
@@ -413,7 +413,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         link.start()
 
     def welcome(self, link: _Link, hello: Message) -> None:
-        """Judges a peer's hello; the link carries messages from then on, or is closed."""
+        """Checks a peer's hello, and then opens or closes the link."""
         fault = self._fault_of(link, hello)
         if fault is not None:
             if fault[0] is Refusal.OTHER_FOLDER:
@@ -452,7 +452,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.send(_KEEP_ALIVE)
 
     def _is_crossing(self, link: _Link, peer: PeerNode, incarnation: Incarnation) -> bool:
-        """Whether both ends called at once and this is the lesser id's call, which loses."""
+        """Whether both ends dialled at once and this link, from the lesser id, must be dropped."""
         if link.expected is not None or peer.id > self._members.own.id:
             return False
         own = self._links.get(peer.id)
@@ -510,7 +510,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         try:
             self._memory.remember_peer(peer.id, incarnation)
         except OSError as error:
-            # It is remembered in memory; a full disk must not cost the link.
+            # The record is still kept in memory. A full disk must not break the link.
             logger.warning("cannot save the folder identity of node %s: %s", peer.id, error)
 
     def hello(self) -> Message:
@@ -558,7 +558,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         backup: str = hello.get("backup", "")
         rejoins = bool(hello.get("rejoining", False))
         if theirs and self._identity.rejoining and not self._identity.cluster and not rejoins:
-            # A folder that is made while its cluster runs learns there what that is.
+            # A joining node's new folder adopts the incarnation of the running cluster.
             self._memory.adopt_cluster(theirs, backup)
             self._identity = dataclasses.replace(self._identity, cluster=theirs, backup=backup)
         if theirs != self._identity.cluster and not (rejoins and not theirs):
@@ -602,15 +602,15 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             )
         return None
 
-    # Ends of links.
+    # Closing links.
 
     def refuse(self, link: _Link, reason: Refusal, detail: str = "", *, tell: bool = False) -> None:
-        """Closes a link for a reason, which is counted, logged, and told to the peer if wanted."""
+        """Closes a link, and counts and logs the reason. With `tell`, the peer receives it too."""
         if link.closed:
             return
         self.refusals[reason] += 1
         self._log_refusal(link, reason, detail)
-        if link.expected is not None:  # A caller's claim to be a member proves nothing.
+        if link.expected is not None:  # An incoming connection's claimed id is not trusted.
             self._note_mismatch(link.expected.id, reason.name)
             if reason is Refusal.REFUSED_US and detail.endswith(_CERTIFICATE_ALERTS):
                 own = self._members.own.id
@@ -626,7 +626,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         link.close()
 
     def _log_refusal(self, link: _Link, reason: Refusal, detail: str) -> None:
-        # Who calls does so from another port each time; and all who refuse this node say the same.
+        # Rate-limit by host, as the source port varies. Refusals of this node are grouped by text.
         peer = link.node or link.expected
         who = link.host if peer is None else str(peer.id)
         if reason is Refusal.REFUSED_US:
@@ -637,7 +637,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             self._logged[who, reason] = (last, held_back + 1)
             return
         if len(self._logged) > 1000:
-            self._logged.clear()  # Bounded, at the price of a line too many.
+            self._logged.clear()  # Bounds memory, at the cost of a few repeated lines.
         self._logged[who, reason] = (now, 0)
         more = f" ({held_back} repeats suppressed)" if held_back else ""
         if reason is Refusal.REFUSED_US:
@@ -652,14 +652,14 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         )  # fmt: skip
 
     def spoke(self, link: _Link, peer: PeerNode) -> None:
-        """The first message has come: a peer that refuses this node says only that."""
+        """Handles the first message after the hello, which proves that the peer accepted us."""
         link.spoken = True
         logger.info("%s: connected to node %s", self._members.own.id, peer.id)
-        if peer.id not in self.rejoining:  # A rejoining peer has forgotten whom it met.
+        if peer.id not in self.rejoining:  # A rejoining peer has no record to check us against.
             self.on_accepted(peer)
 
     def ended(self, link: _Link) -> None:
-        """A link is closed, whoever closed it."""
+        """Cleans up after a link was closed by either end."""
         self._greeting.pop(link, None)
         node = link.node
         if node is not None and self._links.get(node.id) is link:
@@ -676,7 +676,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         if outdated := next((link for link in self._links.values() if link.outdated), None):
             outdated.close()
         now = self._loop.time()
-        # After a stall of our own, silence proves nothing: what came meanwhile is not read yet.
+        # After an event loop stall, silence proves nothing, because messages may be waiting unread.
         stalled = now - self._watched_at > 3 * WATCH_PERIOD_S
         self._watched_at = now
         if stalled:
@@ -684,7 +684,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         for link in [*self._greeting, *self._links.values()]:
             link.watch(now)
 
-    # For links.
+    # Accessors for links.
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -696,7 +696,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     @property
     def buffer(self) -> memoryview:
-        """Where bytes land before they are cut into frames; shared, as nothing stays in it."""
+        """The receive buffer. All links share it, because each copies its bytes out at once."""
         return self._buffer
 
     @property
@@ -708,7 +708,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
 
 class _Step(enum.Enum):
-    """How far a link has come."""
+    """The state of a connection."""
 
     PEEK = enum.auto()  # The first byte says whether the caller speaks TLS.
     HANDSHAKE = enum.auto()
@@ -718,10 +718,10 @@ class _Step(enum.Enum):
 
 
 class _Link:
-    """One connection, from its first byte to its last.
+    """One TCP connection to a peer: its TLS handshake, hello, frames and send buffer.
 
     Args:
-        expected: the peer that was called; None if the other side called.
+        expected: the peer that this node dialled; None for an incoming connection.
     """
 
     def __init__(
@@ -762,10 +762,10 @@ class _Link:
         return self.remote.rpartition(":")[0]
 
     def is_lively(self) -> bool:
-        """Whether something came lately enough that a live process must be at the other end."""
+        """Whether data arrived recently enough to assume that the peer's process is alive."""
         return self._transport.loop.time() - self._read_at < self._transport.silence_s / 2
 
-    # Beginning.
+    # Connection setup.
 
     def start(self) -> None:
         self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -790,7 +790,7 @@ class _Link:
             self._sock = context.wrap_socket(
                 self._sock, server_side=self.expected is None, do_handshake_on_connect=False
             )
-        except (OSError, ValueError):  # It is gone already.
+        except (OSError, ValueError):  # The peer has already disconnected.
             self.close()
             return
         self._step = _Step.HANDSHAKE
@@ -811,7 +811,7 @@ class _Link:
         if event & WRITE and self._out:
             self._flush()
         if self._step in (_Step.HELLO, _Step.OPEN):
-            # Also when only writing was asked for: TLS may have read along.
+            # Read even after a write event, because TLS may have buffered incoming data.
             self._read()
         self._subscribe()
 
@@ -840,7 +840,7 @@ class _Link:
         try:
             sock.do_handshake()
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return  # The greeting is small: the socket has room, so only reading is waited for.
+            return  # Handshake messages fit in the socket buffer, so wait only for reads.
         except ssl.SSLError as error:
             self._transport.refuse(self, *_tls_fault(error))
             return
@@ -951,10 +951,10 @@ class _Link:
             mask = READ | WRITE if self._out else READ
             self._transport.poller.subscribe(self._fd, self._ready, mask)
 
-    # The end.
+    # Timeouts and closing.
 
     def watch(self, now: float) -> None:
-        """Looks for a peer that has stopped taking part; keeps the link alive otherwise."""
+        """Closes the link if the peer has timed out, or else sends a keep-alive if one is due."""
         silence_s = self._transport.silence_s
         if self._step is not _Step.OPEN:
             if now - self._began_at > GREETING_TIMEOUT_S:
@@ -1018,7 +1018,7 @@ def _shown(incarnation: str) -> str:
 
 
 def _ignore(node: PeerNode, what: object) -> None:
-    """Until somebody listens."""
+    """The default callback, until the core sets its own."""
 
 
 def _listen(address: str) -> socket.socket:
@@ -1044,7 +1044,7 @@ def _remote(sock: socket.socket) -> str:
 
 
 def _tls_fault(error: ssl.SSLError) -> tuple[Refusal, str]:
-    """Which fault of the peer a failed handshake or a broken record shows."""
+    """Maps a TLS error to a refusal reason and its detail."""
     reason = error.reason or type(error).__name__
     if isinstance(error, ssl.SSLCertVerificationError):
         code, message = error.verify_code, str(error.verify_message)

@@ -1,4 +1,4 @@
-"""The process that waits for the disk, so that the node's loop does not.
+"""A helper process that calls fdatasync, so that the node's event loop does not block.
 
 Run by path, in isolated mode, with one end of a socket pair as standard input. Each message
 and each answer is one byte:
@@ -6,8 +6,8 @@ and each answer is one byte:
     D   with two descriptors attached: from now on sync this file, and once its folder
     S   sync; answered by 0 when everything written before is durable, else by the errno
 
-It ends when the node closes its end, or dies, perhaps with an answer unread. Its last argument is
-the path of tocsin/_platform/files.py, the only part of the project that it loads.
+It exits when the node closes its end of the socket or dies. Its last argument is the path of
+tocsin/_platform/files.py, the only part of the project that it loads.
 """
 
 import contextlib

@@ -1,10 +1,9 @@
-"""Backups of a whole group, and data folders made from them. Starts no node.
+"""Checks backups and creates data folders from them.
 
-A backup is a snapshot file. A restored log starts far above the backup: log indexes are fencing
-tokens, and the old cluster went on handing them out after the backup was taken. So it starts at the
-greatest of the backup's own index, a floor that the operator knows of, and the present time in
-seconds times 2^20: no cluster makes a million entries a second for years. Every node must start at
-the same index, so it is computed once and given to each.
+A backup is a snapshot file. A restored log starts far above it, because log indexes are fencing
+tokens and the old cluster kept issuing them after the backup. The first index is the largest of the
+backup's index, a floor given by the operator, and the Unix time in seconds times 2^20. Every node
+must start at the same index, so it is computed once and passed to each.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotStore
 
-# Entries per second that a cluster is taken to have made at most, on average since 1970.
+# An upper bound on a cluster's log entries per second, averaged since 1970.
 ENTRIES_PER_SECOND = 2**20
 # Ends the incarnation of a restore that starts with dispatch paused. As part of the name, the
 # choice reaches every node, and nodes that disagree about it refuse each other.
@@ -35,7 +34,7 @@ def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
     """Checks a backup from end to end.
 
     Raises:
-        SnapshotDamaged, OSError; WrongDataDir: it is of another cluster.
+        SnapshotDamaged, OSError; WrongDataDir: it belongs to another cluster.
     """
     files = SnapshotStore(backup.parent, cluster_id=cluster_id, disk=READ_ONLY)
     found = files.inspect(backup)
@@ -45,7 +44,7 @@ def inspect(backup: Path, *, cluster_id: str) -> Snapshot:
 
 
 def restored_index(backup: Snapshot, *, floor: int, unix_s: int) -> int:
-    """Where the log of a restored cluster starts, as the module says."""
+    """The first log index of a restored cluster; see the module docstring."""
     return max(backup.at, floor, unix_s * ENTRIES_PER_SECOND)
 
 
@@ -55,7 +54,7 @@ def fingerprint(backup: Snapshot) -> str:
 
 
 def new_incarnation(backup: Snapshot) -> str:
-    """A name that tells a restored cluster from what it was before; one for all its nodes.
+    """Creates the ID of a restored cluster, which all its nodes must share.
 
     It has 32 hex digits: 12 random ones, the backup's fingerprint, and a checksum of both. The
     checksum distinguishes it from a name that an operator or an older release chose.
@@ -111,7 +110,7 @@ def restore(
 ) -> Snapshot:
     """Makes the data folder of one node from a backup. Blocks for as long as copying takes.
 
-    The folder gets its name when all of it is durable: a half-made one is nobody's folder.
+    The folder is built under a temporary name, and renamed once all of it is durable.
 
     Args:
         data_dir: empty, or not there yet.
@@ -161,13 +160,13 @@ def make_folder(
 
     Args:
         backup: the fingerprint of their source.
-        complete: adds files to the folder before it gets its name.
+        complete: adds files to the folder before it is renamed.
     """
     if data_dir.exists() and any(data_dir.iterdir()):
         raise WrongDataDir(f"data folder {data_dir} is not empty; restore into an empty one")
     making = data_dir.with_name(data_dir.name + ".restoring")
     if making.exists():
-        shutil.rmtree(making)  # left by a restore that did not come to its end
+        shutil.rmtree(making)  # left by an interrupted restore
     folder = DataDir.claim(
         making,
         cluster_id=cluster_id,

@@ -1,9 +1,8 @@
-"""The data folder of one node: who holds it, whose it is, and whom it has met. Not what else lies
-in it.
+"""A node's data folder: its lock, its identity, and the identities of its peers' folders.
 
-Each folder has a random name, given when it is made, and counts its starts; each start has a random
-name too. Peers remember all three, so that a node which comes back with an emptied or an older
-folder is noticed (it may have forgotten entries and votes that others rely on), and so are copies.
+Each folder has a random ID and a start counter, and each start has a random ID too. Peers remember
+all three. They can therefore detect a copied folder, and a node that returns with an empty or older
+folder and may have forgotten entries and votes.
 """
 
 from __future__ import annotations
@@ -45,9 +44,9 @@ class Incarnation:
     """One data folder at one of its starts.
 
     Attributes:
-        folder: random name of the folder.
-        starts: which start of it this is, from 1.
-        start: random name of this start.
+        folder: the folder's random ID.
+        starts: the number of this start, from 1.
+        start: this start's random ID.
     """
 
     folder: str
@@ -56,7 +55,7 @@ class Incarnation:
 
 
 class DataDir:
-    """An exclusively held data folder, bound for ever to one node of one cluster of these nodes.
+    """A locked data folder, permanently bound to one node id, cluster id and set of founders.
 
     The lock is a kernel lock on an open file, so it ends with the process, however that ends.
     """
@@ -87,12 +86,12 @@ class DataDir:
 
     @property
     def first_index(self) -> int:
-        """Where the log started when the folder was made; 0 if another folder's goes on here."""
+        """The log's first index when the folder was created; 0 if it was created to rejoin."""
         return int(self._identity.get("first_index", 0))
 
     @property
     def rejoining(self) -> bool:
-        """Whether this folder is in place of one that was lost, and the node has no vote yet."""
+        """Whether this folder replaces a lost one, and the node has no vote yet."""
         return bool(self._identity.get("rejoining", False))
 
     @property
@@ -121,20 +120,19 @@ class DataDir:
         first_index: int = 0,
         shard_id: int = 0,
     ) -> DataDir:
-        """Takes the folder, creating it on the first start.
+        """Locks the folder, creating it on the first start.
 
         Args:
-            members: ids of the cluster's founders; none: that is for a later start to say.
-            cluster_incarnation, backup: for a folder that is made now, from a backup.
-            rejoin: the node's folder was lost, and this one is in its place. It must be empty, or
-                hold only what a start without `rejoin` made that never voted nor acknowledged.
-            first_index: where the log of a folder that is made now starts.
+            members: ids of the cluster's founders. If empty, a later start records them.
+            cluster_incarnation, backup: recorded in a new folder that is restored from a backup.
+            rejoin: this folder replaces a lost one. It must be empty, or come from a start without
+                `rejoin` that never voted or acknowledged an entry.
+            first_index: the first log index of a new folder.
             shard_id: the shard that the folder belongs to.
 
         Raises:
             DataDirInUse: another node process holds it.
-            WrongDataDir: it belongs to another node or cluster, or to one of other nodes, or is no
-                usable folder.
+            WrongDataDir: it is unusable, or belongs to another node, cluster or set of founders.
         """
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -173,11 +171,11 @@ class DataDir:
             raise
 
     def peer(self, node_id: str) -> Incarnation | None:
-        """What another node had when it was last met; None if it never was."""
+        """A peer's incarnation at its last connection; None if it has never connected."""
         return self._peers.get(node_id)
 
     def remember_peer(self, node_id: str, met: Incarnation) -> None:
-        """Keeps, across restarts, what another node has.
+        """Durably records a peer's incarnation.
 
         Raises:
             OSError: it could not be written.
@@ -189,7 +187,7 @@ class DataDir:
         _write_json(self.path / PEERS_NAME, kept)
 
     def adopt_cluster(self, incarnation: str, backup: str) -> None:
-        """Keeps what the cluster is, for a folder that was made while it ran. Raises OSError."""
+        """Records the cluster's incarnation in a joining node's folder. Raises OSError."""
         self._keep(cluster_incarnation=incarnation, backup=backup)
 
     def confirm(self) -> None:
@@ -202,7 +200,7 @@ class DataDir:
         self._keep(refused=reason)
 
     def end_rejoin(self) -> None:
-        """The node has its vote again, for good. Raises OSError."""
+        """Records that the node has regained its vote. Raises OSError."""
         self._keep(rejoining=False)
 
     def forbid_downgrade(self) -> None:
@@ -215,7 +213,7 @@ class DataDir:
         self._keep(format=2, removed=True)
 
     def expect_journal(self) -> None:
-        """From now on the folder without a journal is no folder of this node. Raises OSError."""
+        """Records that a journal exists, so that later starts notice its loss. Raises OSError."""
         if not self._identity.get("journal", False):
             self._keep(journal=True)
 
@@ -308,11 +306,11 @@ def _check_shard(path: Path, shard_id: int) -> None:
 
 
 def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
-    """Removes what a start on an empty folder made, if the node then did nothing that binds it.
+    """Empties a folder whose node has never voted or stored an entry.
 
-    Its peers refuse such a start when the node's folder was lost; it is then told to start with
-    `rejoin`, and must not find that its own refused start stands in the way. Whatever step a crash
-    hits, the folder stays one that this function empties.
+    A node that lost its folder and starts without `rejoin` is refused by its peers. The files from
+    that start must not block the next one, with `rejoin`. After a crash at any step, calling this
+    again completes the work.
     """
     file = path / IDENTITY_NAME
     found = _peek(path)
@@ -346,7 +344,7 @@ def _empty_again(path: Path, *, cluster_id: str, node_id: str) -> None:
 def _identify(
     path: Path, *, cluster_id: str, node_id: str, members: list[str], made: dict[str, Any]
 ) -> tuple[Incarnation, dict[str, Any]]:
-    """What the folder is; one that is made now is as `made` says."""
+    """Checks the identity file, or creates it from `made`, and counts this start."""
     wanted: dict[str, Any] = {"cluster_id": cluster_id, "node_id": node_id}
     file = path / IDENTITY_NAME
     try:
@@ -378,8 +376,8 @@ def _identify(
         )
     known = found.get("members") or members
     if members and members != known:
-        # Both lists have majorities that share no node: one elects a leader without what the other
-        # has acknowledged.
+        # Two lists of founders can have disjoint majorities, so one could elect a leader that lacks
+        # entries which the other committed.
         raise WrongDataDir(
             f"data folder {path} belongs to a cluster of the nodes {', '.join(known)}, but the"
             f" configuration has {', '.join(members)}: restore the previous list; to change it,"
@@ -430,7 +428,7 @@ def _unreadable(file: Path, error: Exception, node_id: str) -> WrongDataDir:
 
 
 def _next_start(file: Path, found: dict[str, Any]) -> Incarnation:
-    # A folder from before folders were named gets its name now.
+    # A folder that has no ID yet gets one now.
     folder, starts = found.get("folder", secrets.token_hex(16)), found.get("starts", 0)
     if not isinstance(folder, str) or not isinstance(starts, int):
         raise WrongDataDir(f"{file} cannot be read: 'folder' or 'starts' has the wrong type")
@@ -451,7 +449,7 @@ def _read_peers(file: Path, node_id: str) -> dict[str, Incarnation]:
 
 
 def write_durably(file: Path, content: bytes) -> None:
-    """Replaces a small file so that after a crash it holds the old content or the new, whole."""
+    """Replaces a small file atomically and durably."""
     temporary = file.with_name(file.name + ".tmp")
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:

@@ -1,5 +1,6 @@
-"""The file operations that journal and snapshots use. Decides nothing; exists to be recorded or
-replaced by tests, which lose, tear and fill what a real disk only rarely does."""
+"""The file operations of the journal and snapshots. Tests replace them to simulate lost writes,
+torn writes and full disks.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +11,7 @@ from tocsin._platform import files
 
 
 class Disk:
-    """The real one. Every method raises OSError as the system call did."""
+    """The real file system. Every method passes on the OSError of its system call."""
 
     def make_folder(self, path: Path) -> None:
         path.mkdir(mode=0o700, exist_ok=True)

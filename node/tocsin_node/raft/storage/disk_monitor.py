@@ -1,6 +1,4 @@
-"""A disk that fills, as far as the log is concerned: the reserve, a journal without room, and the
-next segment in time. Refuses to decide who leads: it only says when this node should not.
-"""
+"""Manages the journal's disk space: the reserve, retries on a full disk, and the next segment."""
 
 from __future__ import annotations
 
@@ -13,7 +11,7 @@ from tocsin_node.raft.errors import DiskFull
 from tocsin_node.raft.storage.journal import Journal
 from tocsin_node.raft.storage.reserve import DiskReserve
 
-# With a full disk: how often it is tried again, and how long a leader waits for room.
+# On a full disk: the interval between write attempts, and how long until a leader steps down.
 BLOCKED_RETRY_S = 0.2
 BLOCKED_LEADER_S = 0.5
 
@@ -21,11 +19,11 @@ logger = logging.getLogger(__name__)
 
 
 class DiskCare:
-    """Looks after the disk of one member.
+    """Flushes the journal and monitors the free space of one member's disk.
 
     Args:
-        kick: asks for a pass soon.
-        on_stuck: called again and again while the journal has had no room for a while.
+        kick: schedules a pass of the engine.
+        on_stuck: called repeatedly once the disk has been full for `BLOCKED_LEADER_S`.
     """
 
     def __init__(
@@ -42,7 +40,7 @@ class DiskCare:
         self._journal = journal
         self._kick = kick
         self._on_stuck = on_stuck
-        self._loop = asyncio.get_running_loop()  # to ask for it is a system call each time
+        self._loop = asyncio.get_running_loop()  # cached, because each lookup costs a system call
         self._blocked_since: float | None = None
         self._flush_tried = 0.0
         self._filer = ThreadPoolExecutor(1, thread_name_prefix=f"segment-{node_id}")
@@ -62,12 +60,13 @@ class DiskCare:
             raise DiskFull(f"node {self._id} is low on disk space; {self._reserve.describe()}")
 
     def check(self) -> None:
-        """To be called now and then."""
+        """Syncs the watermark, checks free space and prepares a segment. Call it periodically."""
         syncing = self._syncing_watermark
         if self._journal.watermark.dirty and (syncing is None or syncing.done()):
             self._syncing_watermark = self._loop.run_in_executor(self._filer, self._sync_watermark)
         if self._journal.blocked:
-            return  # There is no room, whatever the file system says of others.
+            # A write has failed for lack of space, whatever the file system reports as free.
+            return
         try:
             self._reserve.check()
         except OSError as error:
@@ -75,7 +74,7 @@ class DiskCare:
         self._make_spare()
 
     def flush(self) -> None:
-        """Has the disk take what has gathered, if it has room. Raises JournalFailed."""
+        """Writes and syncs buffered journal records, if there is room. Raises JournalFailed."""
         journal = self._journal
         if not journal.gathered and self._blocked_since is None:
             return
@@ -112,11 +111,11 @@ class DiskCare:
             self._reserve.release()
         except OSError as error:
             logger.error("%s: cannot release raft.disk_reserve: %s", self._id, error)
-        self._flush_tried = 0.0  # The reserve may have been enough.
+        self._flush_tried = 0.0  # Retry at once, because releasing the reserve may have made room.
         self._kick()
 
     def _make_spare(self) -> None:
-        """Has the next segment of the journal made while this one is being filled."""
+        """Preallocates the next journal segment in the background."""
         if self.making_spare or not self._journal.wants_spare or self.low:
             return
         self.making_spare = True
@@ -130,5 +129,5 @@ class DiskCare:
         error = made.exception()
         if error is None:
             self._journal.give_spare(made.result())
-        else:  # It is made when it is needed, if there is room by then.
+        else:  # The journal creates the segment itself when it needs it.
             logger.warning("%s: cannot preallocate the next journal segment: %s", self._id, error)

@@ -1,15 +1,14 @@
 """The Raft log on disk: entries, term and vote, in append-only segments.
 
 This module is the writer. The format is in records.py, and reading it at startup in recovery.py.
-Records gather in memory and leave as one group: one write, one fdatasync.
+Records are buffered in memory and written as a group, with one write and one fdatasync.
 
-Room is allocated before anything is written into it, the last of it kept for terms and votes. So a
-full disk is met between groups: what gathered waits in memory, and nothing is acknowledged
-(`blocked`); a vote is still written. The next segment can be made in advance, by another thread
-(`make_spare`).
+Space is allocated before each write, so a full disk is detected between groups. The buffered
+records then wait and nothing is acknowledged (`blocked`). The end of each segment is reserved so
+that a vote can still be written. Another thread can preallocate the next segment (`make_spare`).
 
-The log begins after its base, the index and term of an entry that is not kept: it is covered by a
-snapshot, or it is where a new log starts. The base stands first among the entries, without payload.
+The log begins after its base: the index and term of the last compacted entry, or the start of a new
+log. The base is the first item in the list of entries, and has no payload.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ from tocsin_node.raft.storage.watermark import Watermark, WatermarkFile
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 
-# A slice of the log is cut here, so that one message or one loop pass over it stays short.
+# Limits on one slice of the log, which keep messages and passes short.
 SLICE_ENTRIES_MAX = 1024
 SLICE_BYTES_MAX = 64 * 1024
 
-# At the end of each segment, for what must be written although the disk is full.
+# Reserved at the end of each segment, so that terms and votes can be written on a full disk.
 TERM_ROOM_BYTES = 4096
 SPARE_NAME = "spare.tmp"
 
-# Where a log starts that nobody gave another place. PySyncObj expects its first entry at 1.
+# The default first index of a log. PySyncObj expects its first entry at 1.
 FIRST_INDEX = 1
 
 logger = logging.getLogger(__name__)
@@ -50,10 +49,9 @@ LogEntry = tuple[bytes, int, int]  # bytes, index, term: PySyncObj's order
 class Journal:
     """The log in memory and on disk, with the method names that PySyncObj calls.
 
-    Changes reach memory at once. `flush` starts making those so far durable and `complete` notes
-    that it has happened; `sync` does both at once and waits. An entry may be acknowledged when
-    `durable_index` has reached it. `setCurrentTerm` syncs before it returns. Not safe for use from
-    several threads.
+    Changes take effect in memory at once. `flush` starts a background sync and `complete` handles
+    its result; `sync` blocks until done. An entry may be acknowledged once `durable_index` has
+    reached it. `setCurrentTerm` syncs before it returns. The class is not thread-safe.
     """
 
     def __init__(
@@ -90,7 +88,7 @@ class Journal:
         self._spare = -1
         self._head_bytes = 0
         self._name_durable = True
-        # Where the log stands according to what has been written, synced or not.
+        # The last entry written to the file, whether or not it is synced.
         self._written = Base(FIRST_INDEX, 0)
 
     @classmethod
@@ -107,14 +105,14 @@ class Journal:
         """Reads all segments, repairs a torn tail, and makes what was read durable.
 
         Args:
-            syncer: waits for the disk; without one, `flush` waits itself. The caller closes it.
-            snapshot: the newest snapshot. Entries after it stay if the log agrees with it up to
-                there; a log that ends before it, or holds another entry there, gives way to it.
+            syncer: syncs in the background; without one, `flush` blocks. The caller closes it.
+            snapshot: the newest snapshot. If the log ends before it, or has another term at its
+                index, the log is discarded and restarts at the snapshot.
             first_index: where the log of a new folder starts.
 
         Raises:
-            JournalDamaged: a record that was once synced does not check, a segment is missing, or
-                entries are missing between the snapshot and the oldest segment.
+            JournalDamaged: a synced record is corrupt, a segment is missing, or entries are missing
+                between the snapshot and the oldest segment.
             JournalFailed: the folder cannot be read or written.
         """
         journal = cls(folder, segment_bytes=segment_bytes, disk=disk, syncer=syncer)
@@ -129,7 +127,7 @@ class Journal:
             raise
         return journal
 
-    # What the engine asks.
+    # The engine's interface.
 
     @property
     def dirty(self) -> bool:
@@ -138,7 +136,7 @@ class Journal:
 
     @property
     def blocked(self) -> bool:
-        """Whether what has gathered waits for room on the disk."""
+        """Whether buffered records are waiting for disk space."""
         return self._blocked and bool(self._unsynced)
 
     @property
@@ -148,12 +146,12 @@ class Journal:
 
     @property
     def wants_spare(self) -> bool:
-        """Whether the next segment should be made now, so that nobody has to wait for it later."""
+        """Whether it is time to preallocate the next segment."""
         return not self._failed and self._spare < 0 and self._size > self._segment_bytes // 2
 
     @property
     def durable_index(self) -> int:
-        """Index up to which the log as it is now is durable."""
+        """The highest index up to which the current log is durable."""
         return self._durable_index
 
     @property
@@ -180,13 +178,12 @@ class Journal:
         return None
 
     def flush(self) -> None:
-        """Writes the changes so far and has them synced; while a sync is under way, does nothing.
+        """Writes the buffered records and starts a sync, unless a sync is in progress.
 
-        Without room on the disk it does nothing either, and the journal is `blocked`.
+        If the disk is full, it writes nothing and the journal becomes `blocked`.
 
         Raises:
-            JournalFailed: and from then on always; after a failed write nobody knows what is on
-                disk.
+            JournalFailed: permanent, because the file's contents are unknown after a failed write.
         """
         if self._syncer is None:
             self.sync()
@@ -199,10 +196,10 @@ class Journal:
             self._syncer.request()
 
     def complete(self) -> bool:
-        """Notes that the sync under way is done, if it is; whether it is.
+        """Returns whether the sync in progress has finished, and if so advances `durable_index`.
 
         Raises:
-            JournalFailed: it failed, or the helper has ended; and from then on always.
+            JournalFailed: the sync failed or the helper process exited. This is permanent.
         """
         if self._syncer is None:
             return False
@@ -217,9 +214,8 @@ class Journal:
         """Makes every change so far durable before it returns.
 
         Raises:
-            JournalFull: there is no room for them; they wait, and the journal goes on.
-            JournalFailed: and from then on always; after a failed sync nobody knows what is on
-                disk.
+            JournalFull: the disk is full. The changes stay buffered, and the journal is usable.
+            JournalFailed: permanent, because the file's contents are unknown after a failed sync.
         """
         if self._failed:
             raise JournalFailed("the journal is unusable after an earlier failure")
@@ -241,13 +237,13 @@ class Journal:
         self._durable_index = self.last_index
 
     def make_spare(self) -> int:
-        """Makes the file of the next segment; in any thread, one at a time.
+        """Preallocates the next segment's file. Any thread may call it, one at a time.
 
         Returns:
-            What `give_spare` takes.
+            A file descriptor to pass to `give_spare`.
 
         Raises:
-            OSError: there is no room for it, for one.
+            OSError: for example, the disk is full.
         """
         return self._new_file(self._folder / SPARE_NAME)
 
@@ -278,8 +274,7 @@ class Journal:
             index: applied here, and covered by a snapshot that is durable.
 
         Returns:
-            The segments that are of no use any more, oldest first. Whoever removes them must keep
-            that order, and may take the time.
+            The obsolete segments, oldest first. The caller may delete them later, in that order.
         """
         position = index - self.first_index
         if position > 0:
@@ -291,10 +286,10 @@ class Journal:
         return useless
 
     def replace(self, base: Base) -> list[Path]:
-        """Drops the whole log for a snapshot that is durable and stands at `base`.
+        """Discards the whole log, and restarts it at the `base` of a durable snapshot.
 
         Returns:
-            The segments that are of no use any more, as `compact`.
+            The obsolete segments, as for `compact`.
 
         Raises:
             JournalFailed: as `sync`.
@@ -354,7 +349,7 @@ class Journal:
         entries: list[LogEntry] = []
         size = 0
         for position in range(start, min(stop, start + SLICE_ENTRIES_MAX)):
-            # Two always come: PySyncObj asks for a slice to learn whether a second entry exists.
+            # Return at least two, because PySyncObj uses a slice to test for a second entry.
             if len(entries) >= 2 and size >= SLICE_BYTES_MAX:
                 break
             entries.append(self._entry(position))
@@ -404,7 +399,7 @@ class Journal:
         self._seq += 1
 
     def _write_group(self) -> None:
-        """Writes what has gathered. Only called when everything written before is durable."""
+        """Writes the buffered records. Everything written earlier must already be durable."""
         if self._failed or self._fd < 0:
             raise JournalFailed("the journal is closed, or unusable after an earlier failure")
         data = self._encode(self._unsynced)
@@ -426,7 +421,7 @@ class Journal:
         try:
             self._write(data)
         except OSError as error:
-            # Allocated room is written without asking for more, so nobody knows what this left.
+            # The space was allocated, so this is a real I/O error and the contents are unknown.
             raise self._fail(error) from error
         self._blocked = False
         offset = self._size - len(data)
@@ -440,7 +435,7 @@ class Journal:
         self._written = Base(self.last_index, self._entries[-1][2])
 
     def _write_term_alone(self) -> None:
-        """Writes the newest change, which is of term and vote, ahead of what waits for room."""
+        """On a full disk, writes only the newest buffered record, which holds the term and vote."""
         term = self._unsynced.pop()
         data = self._encode([term])
         try:
@@ -459,7 +454,7 @@ class Journal:
             self._allocated = size_bytes
 
     def _new_file(self, path: Path) -> int:
-        """A file with its room, and nothing in it; after an OSError there is none."""
+        """Creates an empty, preallocated segment file. An error leaves no file behind."""
         fd = self._disk.create(path)
         try:
             self._disk.allocate(fd, self._segment_bytes)
@@ -532,7 +527,7 @@ class Journal:
         return JournalFailed(f"journal {self._folder}: {error}")
 
     def _start_segment(self, *, replaced: bool) -> None:
-        """Goes on in a new file. Its head becomes durable with the group that follows."""
+        """Switches to a new segment file. Its header becomes durable with the next sync."""
         last = self._segments[-1].number if self._segments else 0
         used = self._size
         path = self._folder / fmt.segment_name(last + 1)
@@ -603,8 +598,8 @@ class Journal:
         log.check_start(snapshot)
         self._written = Base(self.last_index, self._entries[-1][2])
         if self._fd < 0:
-            # A folder made from a backup has no term of its own yet, and terms never go down along
-            # a log: a vote goes to whoever has the newer term at its end.
+            # A restored folder has no term record yet. The current term must not be below the last
+            # entry's, because elections rely on terms never decreasing along a log.
             self._term = max(self._term, self._entries[-1][2])
             self._start_segment(replaced=not self._segments)
             self._sync_file()
@@ -615,8 +610,8 @@ class Journal:
         if snapshot is not None:
             self._snapshot_index = snapshot.at
             if self.term_at(snapshot.at) != snapshot.term:
-                # An install got as far as the snapshot; or entries that were never synced here were
-                # committed by others and applied, and a snapshot holds them.
+                # Either a crash interrupted a snapshot install, or the snapshot covers entries that
+                # others committed and this node applied before it had synced them.
                 logger.warning(
                     "journal %s ends at entry %d; replacing it with the snapshot at entry %d",
                     self._folder, self.last_index, snapshot.at,
@@ -624,7 +619,7 @@ class Journal:
                 for path in self.replace(snapshot):
                     self._disk.remove(path)
             elif self._entries[0][2] == fmt.UNKNOWN_TERM:
-                # Segments that stayed would later be found without those that followed them.
+                # Delete the older segments now, or a later start could find a gap after them.
                 for path in self.compact(snapshot.at):
                     self._disk.remove(path)
         else:
@@ -647,7 +642,7 @@ class Journal:
             self._disk.truncate(self._fd, self._size)
             self._allocated = max(self._segment_bytes, self._size)
             self._disk.allocate(self._fd, self._allocated)
-        # What was read may still be only in the page cache, and will be acknowledged as held.
+        # These records may be only in the page cache, and the node is about to acknowledge them.
         self._disk.sync(self._fd)
         self._disk.sync_folder(self._folder)
         if self._syncer is not None:

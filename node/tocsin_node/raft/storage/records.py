@@ -1,13 +1,13 @@
 """The journal's format: segments and their records.
 
-A segment is a file of fixed size, full of zeros at first, and a run of records. A record is a
+A segment is a zero-filled file of fixed size that holds a sequence of records. A record is a
 32-byte header (little-endian: CRC-32 of the rest of the header, CRC-32 of the payload, payload
 length, type, flags, index, term, mark) and its payload. The first record of a group is flagged, and
 a group is written only after the group before it was synced.
 
-Every segment starts with its own number, a random seed for its checksums (so that user bytes cannot
-imitate a record), where the log stood (last index and term, bytes used in the segment before), and
-the term and vote, which must survive when older segments go.
+Every segment starts with its number, a random checksum seed (so that user data cannot imitate a
+record), the last index and term, the bytes used in the previous segment, and the current term and
+vote, which must survive the deletion of older segments.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ CUT_SHORT = "the file ends inside a record"
 
 
 class Base(NamedTuple):
-    """Log index and term of an entry up to which everything is known without the log."""
+    """The log index and term of the entry at which a snapshot ends or a log begins."""
 
     at: int
     term: int
@@ -60,9 +60,9 @@ class Record(NamedTuple):
 class Head(NamedTuple):
     number: int
     seed: int
-    used_before: int  # bytes of records in the segment before
-    replaced: bool  # the log before is void
-    written: Base  # last entry before
+    used_before: int  # bytes of records in the previous segment
+    replaced: bool  # whether all earlier segments are obsolete
+    written: Base  # the last entry before this segment
 
 
 class Segment(NamedTuple):
@@ -100,7 +100,7 @@ def encode_record(
 
 
 def read_record(data: bytes, offset: int, seed: int) -> Record | str:
-    """One record, or why the bytes at this offset are none."""
+    """Returns the record at an offset, or the reason why the bytes there are not a valid one."""
     body = offset + HEADER.size
     if body > len(data):
         return CUT_SHORT

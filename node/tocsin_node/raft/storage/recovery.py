@@ -3,10 +3,9 @@
 A valid record that starts a group proves that everything before it was durable. So:
 
 - the log ends where only zeros follow to the end of the file;
-- a record is torn if the file ends inside it, or if a whole 512-byte sector of it is still zero,
-  and no flagged record follows; only the last segment may end so;
-- everything else that does not check is damage, and so is a log that ends before its watermark
-  (watermark.py).
+- a record is torn if the file ends inside it or a whole 512-byte sector of it is still zero, and no
+  later record starts a group; only the last segment may end with a torn record;
+- any other invalid record is damage, and so is a log that ends before its watermark (watermark.py).
 """
 
 from __future__ import annotations
@@ -124,7 +123,7 @@ class Recovery:
             offset = record.end
         self._check_end(path, end=offset, size=len(data), torn=torn)
         if records < 2:
-            # The crash hit while the segment was made: nothing in it was ever acknowledged.
+            # A crash interrupted this segment's creation, so nothing in it was acknowledged.
             if not last:
                 raise JournalDamaged(path, offset, "the segment header is incomplete")
             if not self.segments and number != 1:
@@ -174,16 +173,16 @@ class Recovery:
         if index > self.entries[0][1]:
             del self.entries[index - self.entries[0][1] :]
         else:
-            # It reaches into segments that are gone. A snapshot covers what it removed, and the
-            # entries that took their place follow.
+            # The truncation reaches into deleted segments. A snapshot covers that range, and the
+            # replacement entries follow.
             self.entries[:] = [(fmt.PLACEHOLDER, index - 1, fmt.UNKNOWN_TERM)]
 
 
 def is_untouched(folder: Path) -> bool:
     """Whether a journal holds no term, vote or entry, so that its node never voted or acknowledged.
 
-    A vote and an acknowledgement are given in a term from 1 on, which is on disk before they leave.
-    True for a folder that is not there. What cannot be read counts as touched. Changes nothing.
+    A node stores a term of at least 1 before it sends any vote or ack. A missing folder counts as
+    untouched, and an unreadable one as touched. No file is changed.
     """
     try:
         paths = sorted(folder.glob("*.seg"))

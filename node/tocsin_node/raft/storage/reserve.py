@@ -46,7 +46,7 @@ class DiskReserve:
         )
 
     def check(self) -> None:
-        """Looks at the disk, and takes or gives up the reserve. Raises OSError."""
+        """Checks free space, and allocates or deletes the reserve file. Raises OSError."""
         free = self._free_bytes = self._disk.free_bytes(self._folder)
         if free < self._margin_bytes:
             if not self.low:
@@ -60,7 +60,7 @@ class DiskReserve:
             self._take()
 
     def release(self) -> None:
-        """Gives up the reserve, as what it is kept for needs it now. Raises OSError."""
+        """Deletes the reserve file, because the disk is full. Raises OSError."""
         if not self.low:
             logger.error("data folder %s: the disk is full; releasing the reserve", self._folder)
         self.low = True

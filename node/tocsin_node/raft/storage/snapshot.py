@@ -1,11 +1,9 @@
-"""Snapshots as files: written off the loop, checked when read, the newest two kept. Does not know
-what a state is; it gets bytes in chunks, and gives them back.
+"""Reads and writes snapshot files. The state is an opaque sequence of byte chunks.
 
-A file is the magic, a header, the chunks and a footer. Header and chunks are each preceded by their
-length and CRC-32; the footer holds the number of chunks, the digest of their contents and its own
-CRC-32. A file gets its name only when all of it is durable, so a named file that does not check is
-damage (a named error). The journal is kept back to the older of the two, so that damage to the
-newest costs nothing but time.
+A file has a magic string, a header, the chunks and a footer. The header and each chunk are preceded
+by their length and CRC-32. The footer holds the number of chunks, their digest and its own CRC-32.
+A file gets its final name only once it is durable, so an invalid file is damaged, never unfinished.
+Two snapshots are kept, with the journal back to the older, so a damaged newest one loses no data.
 """
 
 from __future__ import annotations
@@ -46,12 +44,12 @@ T = TypeVar("T")
 
 
 class Captured(Protocol):
-    """A state as it was at one instant; reading it does not disturb the state that goes on."""
+    """A copy of the state at one log index, which can be read while the live state changes."""
 
     def copy_on(self) -> bool:
-        """On the loop: takes over another part, quickly; False: now it has all.
+        """Copies the next small part, on the event loop. Returns False once the copy is complete.
 
-        Nothing is applied before.
+        No entry is applied until then.
         """
 
     def chunks(self) -> Iterator[bytes]:
@@ -59,20 +57,20 @@ class Captured(Protocol):
 
 
 class SnapshotHooks(Protocol):
-    """What the engine asks of the state machine.
+    """The state machine's interface for taking and restoring snapshots.
 
     Attributes:
-        form: which bytes equal states give; another release may write others.
+        form: the version of the encoding. Equal states give equal bytes only within one form.
     """
 
     @property
     def form(self) -> int: ...
 
     def capture(self) -> Captured:
-        """On the loop: the state after the entry that was applied last, to be taken in parts."""
+        """On the event loop: starts an incremental copy of the state at the applied index."""
 
     def restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """Off the loop: builds a state; what is returned takes it into use, on the loop."""
+        """Builds a state in another thread. Returns a callback that installs it on the loop."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +79,7 @@ class Snapshot:
 
     Attributes:
         at, term: log index and term of the last entry it holds.
-        digest: of its contents; equal for equal states.
+        digest: a hash of its chunks; equal for equal states.
         configuration: the membership at that entry; None for the founders, and in a backup.
     """
 
@@ -133,7 +131,7 @@ class SnapshotStore:
         Only header and footer are checked here; `read` checks the rest.
 
         Raises:
-            SnapshotDamaged, OSError; WrongDataDir: it is of another cluster.
+            SnapshotDamaged, OSError; WrongDataDir: a file belongs to another cluster.
         """
         self._disk.make_folder(self._folder)
         found = []
@@ -166,10 +164,10 @@ class SnapshotStore:
         """Writes a snapshot and makes it durable.
 
         Args:
-            path: where to, if it is not one of the folder's own.
+            path: the destination of a backup; by default the file goes into the snapshot folder.
 
         Raises:
-            OSError: and nothing has changed.
+            OSError: existing snapshots are unchanged.
         """
         temporary = self._folder / "writing.tmp"
         if path is not None:
@@ -192,7 +190,7 @@ class SnapshotStore:
         return self._name(temporary, written, path)
 
     def read(self, snapshot: Snapshot) -> Iterator[bytes]:
-        """Its chunks, each checked; and in the end all of them against the digest.
+        """Yields the chunks, verifying each checksum and finally the digest.
 
         Raises:
             SnapshotDamaged, OSError.
@@ -227,12 +225,12 @@ class SnapshotStore:
         yield from self.read(snapshot)
 
     def receive(self, size_bytes: int) -> Incoming:
-        """A place for a snapshot that comes from another node in pieces."""
+        """Creates a temporary file for a snapshot that another node is sending."""
         temporary = self._folder / "receiving.tmp"
         return Incoming(self._disk, self._disk.create(temporary), temporary, size_bytes)
 
     def accept(self, incoming: Incoming) -> Snapshot:
-        """Checks a received snapshot as a whole, makes it durable and gives it its name.
+        """Syncs and verifies a received snapshot, and gives it its final name.
 
         Raises:
             SnapshotDamaged, OSError.
@@ -300,7 +298,7 @@ class SnapshotStore:
         return replace(found, path=path)
 
     def inspect(self, path: Path) -> Snapshot:
-        """What header and footer of a file say. Raises as `load`."""
+        """Reads only a file's header and footer. Raises the same errors as `load`."""
         with self._reading(path) as fd:
             size = self._disk.size(fd)
             header, _ = self._read_header(fd, path)
@@ -376,7 +374,7 @@ class SnapshotStore:
 
 
 class Incoming:
-    """A snapshot on its way in; holds nothing in memory."""
+    """A snapshot that is being received. Chunks go straight to a temporary file."""
 
     def __init__(self, disk: Disk, fd: int, path: Path, size_bytes: int) -> None:
         self.path = path
@@ -390,7 +388,7 @@ class Incoming:
         return self.received_bytes == self.size_bytes
 
     def add(self, offset: int, data: bytes) -> None:
-        """Takes the next piece; one that does not follow is not missed, it comes again."""
+        """Appends a chunk. One at the wrong offset is ignored; the leader will resend it."""
         if offset == self.received_bytes and offset + len(data) <= self.size_bytes:
             self._disk.write(self._fd, data, offset)
             self.received_bytes += len(data)

@@ -1,10 +1,9 @@
-"""fdatasync off the loop: the node's side of a small helper process.
+"""Runs fdatasync in a helper process (`_sync_helper.py`), so that the event loop does not block.
 
-Owns the helper and the one-byte conversation with it (`_sync_helper.py`). Refuses to go on after an
-error: what the disk holds is unknown from then on, and so it is when the helper dies.
+A sync error or the helper's exit is fatal, because the disk's contents are then unknown.
 
-A process rather than a thread, because a thread that comes back from a system call waits for the
-interpreter whenever the loop is busy. The helper is started by path and never forked from the node.
+It is a process because a thread returning from a system call would wait for the GIL whenever the
+loop is busy. The helper is started by path and never forked from the node.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _EXIT_TIMEOUT_S = 10.0
 
 
 class Syncer(Protocol):
-    """What the journal asks of whoever syncs for it. One request at a time."""
+    """Syncs files for the journal, one request at a time."""
 
     def attach(self, fd: int, folder: Path) -> None:
         """From the next request on: sync this file, and the first time its folder too."""
@@ -39,7 +38,7 @@ class Syncer(Protocol):
         """Returns once the requested sync is complete. Raises JournalFailed."""
 
     def fileno(self) -> int:
-        """Readable when `take` has something to say; -1 if nothing can be watched."""
+        """A descriptor that becomes readable when a sync completes; -1 if there is none."""
 
     def close(self) -> None:
         """Ends the helper. A request that is under way may or may not be carried out."""
