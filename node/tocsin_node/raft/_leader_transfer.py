@@ -1,7 +1,7 @@
-"""How a leader gives its leadership away: on request, when it is unfit, or when its disk is slow.
+"""Leadership transfer: on request, when the leader is unfit, or when its disk is slow.
 
-Proposals wait while it goes on, so it begins only when it can soon be over. Refuses to hand over to
-a node that is not fit, has no vote, or lacks an entry.
+Proposals wait during a transfer, so an automatic one starts only if it can finish soon. The
+successor must be fit to lead, have a vote, and hold the whole log.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tocsin_node.runtime.tasks import spawn
 HANDOVER_TIMEOUT_S = 1.0
 # How long an unfit leader that found no successor waits before it tries again.
 HANDOVER_RETRY_S = 5.0
-# Entries that a successor may still lack when a hand-over begins, which holds up proposals.
+# An automatic transfer blocks proposals, so it needs a successor at most this many entries behind.
 HEIR_LACKS_MAX = 1_000
 SLOW_WARNING_PERIOD_S = 60.0
 
@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 
 
 class Member(Protocol):
-    """What is asked of this node."""
+    """The parts of `Engine` that a transfer reads."""
 
     @property
     def node_id(self) -> str: ...
@@ -55,13 +55,13 @@ class Member(Protocol):
 
 
 class Handover:
-    """The way of one node out of leadership.
+    """Transfers this node's leadership to another member.
 
     Args:
-        confirm: waits, at most so many seconds, for a round begun after the call; its number.
-        turn: waits for the end of the next pass.
-        not_leader: says who leads.
-        resume: called when proposals may go on.
+        confirm: waits, up to a timeout, for a new leadership round; returns its number.
+        turn: waits for the end of the engine's next pass.
+        not_leader: builds the error that names the current leader.
+        resume: called when proposals may be appended again.
     """
 
     def __init__(
@@ -86,14 +86,14 @@ class Handover:
         self._stays_unfit: tuple[str, ...] = ()
         self._slow_disk = SlowDiskDetector(core.rules.peers_ahead)
         self._next_slow_warning_s = 0.0
-        self.under_way = False  # no batch of proposals is closed meanwhile
+        self.under_way = False  # no batch of proposals is appended while this is set
 
     def close(self) -> None:
         if self._leaving is not None:
             self._leaving.cancel()
 
     async def transfer(self, target: str | None, timeout: float) -> str:
-        """Makes another node the leader, as `Engine.transfer` says; this one serves."""
+        """Implements `Engine.transfer`. This node must be the serving leader."""
         if target == self._member.node_id:
             return target
         if target and target == self._core.members.configuration.learner:
@@ -121,7 +121,7 @@ class Handover:
         )
         try:
             async with asyncio.timeout_at(deadline):
-                # The round's own deadline is later, so that it is this one that is met.
+                # The round gets a later deadline, so that the timeout above expires first.
                 round_ = await self._confirm(deadline - asyncio.get_running_loop().time() + 1)
                 while heir is None:
                     if member.term != term or not member.is_serving:
@@ -144,7 +144,7 @@ class Handover:
         return leader_id
 
     def _find_heir(self, target: str | None, round_: int) -> tuple[PeerNode | None, TransferReason]:
-        """A node that can take over at once, or what stands against the best of those asked for."""
+        """Returns a peer that can take over at once, or None and the reason why none can."""
         core = self._core
         busy = self._proposals.in_flight is not None
         blocked = TransferReason.NO_TARGET
@@ -163,10 +163,10 @@ class Handover:
                 return node, blocked
         return None, TransferReason.NO_TARGET if target is None else blocked
 
-    # An unfit leader.
+    # Automatic transfers.
 
     def check_fitness(self) -> None:
-        """An unfit leader hands over, if somebody is fit; else it stays, and does what is safe."""
+        """Starts a transfer if this leader is unfit and a fit successor exists."""
         if (
             not self._member.is_serving
             or not self._core.members.voting_peers
@@ -224,10 +224,7 @@ class Handover:
             )  # fmt: skip
 
     def _is_heir(self, node: PeerNode) -> bool:
-        """Whether a peer is fit, has a vote, and lacks so little that it can soon have all.
-
-        An attempt to hand over holds up proposals, so it has to have a chance.
-        """
+        """Whether a peer is fit, has a vote, and is close enough to catch up quickly."""
         core = self._core
         lacks = self._member.last_index - (core.match_index(node) or 0)
         if not core.is_connected(node) or not core.rejoin.has_vote(node) or lacks > HEIR_LACKS_MAX:
@@ -245,7 +242,7 @@ class Handover:
             heir = await self.transfer(target, timeout)
             logger.warning("%s transferred leadership to %s: %s", node_id, heir, why)
         except RaftError as error:
-            # It stays, does what the reserve is for, and tries again after a pause.
+            # Remain leader, and pause before the next attempt.
             logger.warning(
                 "%s should not lead (%s), but the transfer failed: %s", node_id, why, error
             )
