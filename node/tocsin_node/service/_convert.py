@@ -1,4 +1,4 @@
-"""Stored records to protos. Reads records and indexes, and decides nothing."""
+"""Converts stored records to protos."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def put_time(field: Timestamp, time_ms: int | None) -> None:
     if time_ms is not None:
         field.seconds, rest_ms = divmod(time_ms, SECOND_MS)
         field.nanos = rest_ms * 1_000_000
-        field.SetInParent()  # the epoch is all zeros, and still is set
+        field.SetInParent()  # marks the field as set even at the epoch, which is all zeros
 
 
 def put_period(
@@ -79,7 +79,7 @@ def put_period(
 
 
 def job(state: State, stored: Job) -> job_pb2.Job:
-    """A job as it is now."""
+    """Converts a job's definition and current status."""
     proto = definition(stored.name, stored.spec)
     proto.uid = stored.uid
     proto.etag = stored.version
@@ -143,7 +143,7 @@ def _watch(proto: job_pb2.Job, stored: Job, watch: AlertState) -> None:
 
 
 def definition(name: str, spec: JobSpec) -> job_pb2.Job:
-    """What the author of a job defines, with every default written out."""
+    """Converts only the user-defined fields of a job, with every default filled in."""
     proto = job_pb2.Job(
         name=name,
         queue=spec.queue,
@@ -246,7 +246,7 @@ def _schedule(proto: job_pb2.Schedule, stored: Schedule) -> None:
 
 
 def run(state: State, stored: Run, *, waits_for: str = "", progress: float = 0.0) -> run_pb2.Run:
-    """A run as it is now.
+    """Converts a run.
 
     Args:
         waits_for: why a waiting run has not been granted yet, from the leader's memory.
@@ -317,7 +317,7 @@ def _family(proto: run_pb2.Run, stored: Run, fan_out: FanOut) -> None:
 
 
 def event(proto: run_pb2.Event, stored: Event) -> None:
-    """Fills in what a run of a subscription tells of."""
+    """Fills in the event that caused a subscription's run."""
     proto.kind = EVENT[stored.kind]
     proto.job = stored.job
     proto.job_uid = stored.uid
@@ -359,7 +359,7 @@ def _attempt_under_way(proto: run_pb2.Attempt, lease: Lease) -> None:
 
 
 def occurrences(stored: Range) -> job_pb2.OccurrenceRange:
-    """Neighbouring nominal times that were decided alike."""
+    """Converts a ledger range: consecutive occurrences with the same outcome."""
     proto = job_pb2.OccurrenceRange(
         count=stored.count,
         outcome=OUTCOME[stored.outcome],

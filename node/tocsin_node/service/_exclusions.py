@@ -1,4 +1,4 @@
-"""What calendars make of a job and of previewed times, in words. Reads and decides nothing."""
+"""Explains to users how calendars affect a job's times or previewed times."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ FAR_MS = 600 * 366 * 24 * 3_600 * SECOND_MS  # beyond the end of all schedules
 
 @dataclass(frozen=True, slots=True)
 class Excluded:
-    """What becomes of a nominal time that is excluded."""
+    """What happens to an excluded nominal time."""
 
     note: str
     moved_to_ms: int | None  # None: it is skipped
 
 
 def note_of(state: State, job: Job) -> str:
-    """Why a job's calendars, or a change of them, keep it from firing as its schedules say."""
+    """Why a calendar or a pending replan keeps a job from firing on schedule; "" if none does."""
     change = bulk.holding(state, job) if state.wide_active else None
     if change is not None:
         return (
@@ -65,11 +65,11 @@ def excluded(
     job: Job | OnExcluded,
     time_ms: int,
 ) -> Excluded | None:
-    """What the calendars of a job say of one of its nominal times; None: they do not exclude it.
+    """How a job's calendars affect one nominal time; None if they do not exclude it.
 
     Args:
-        names: of the calendars, in their order.
-        job: the job, or what it does with excluded times.
+        names: the names of `calendars`, in the same order.
+        job: the job, or just its `on_excluded` policy.
     """
     if not calendars:
         return None
@@ -97,7 +97,7 @@ def what_is_left(
     policy: OnExcluded,
     after_ms: int,
 ) -> str:
-    """A warning for a preview of nothing but skipped times: when, if ever, one will run."""
+    """The warning for a preview whose times are all skipped. It names the next run, if any."""
     spec = JobSpec(
         "preview", schedules=tuple(schedules), exclusions=tuple(names), on_excluded=policy
     )

@@ -113,7 +113,7 @@ async def _finished(
 
 
 def watermark_of(state: State, parent: Parent) -> int:
-    """For the namespaces that the export covers. A restore counts as evicting what it undid."""
+    """The eviction watermark of the export's namespaces. Runs undone by a restore count too."""
     evicted, only = state.retention.evicted, parent.namespace or namespace_of(parent.job)
     namespaces = [only] if only else evicted if parent.permitted is None else parent.permitted
     restored = 0 if state.restored is None else state.restored.index

@@ -1,10 +1,10 @@
-"""Filters of lists: terms `key=value` or bounds of times, joined by blanks; all must hold.
+"""Parses list filters: space-separated `key=value` terms and time bounds, which must all match.
 
-    state=FAILED handler=report label.team=pay ended>=2026-11-29T07:00:00Z
+Example: `state=FAILED handler=report label.team=pay ended>=2026-11-29T07:00:00Z`
 
-A subset of AIP-160: AND alone, which may be written, no nesting, and no other comparison than `=`
-but for times. A value with blanks is put in double quotes. Owns what can be asked; refuses what it
-does not know, and says what it does.
+This is a subset of AIP-160. Terms are joined by AND, which may be written out, and do not nest.
+Only times support comparisons other than `=`. A value with spaces needs double quotes. An unknown
+term is rejected with a list of the allowed ones.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import last_finished
 
 LABEL = "label."
-ALL = "*"  # matches everything, where nothing at all would be a slip
+ALL = "*"  # matches everything, for calls that reject an empty filter as a mistake
 
 _TERM = re.compile(r"([a-z_]+)(<=|>=|=|<|>)(.*)", re.DOTALL)
 _WORDS = re.compile(r'(?:[^\s"]|"[^"]*")+')
@@ -56,7 +56,7 @@ _COMPARE: Mapping[str, Callable[[int, int], bool]] = {
     ">": lambda found, bound: found > bound,
     ">=": lambda found, bound: found >= bound,
 }
-# When something happened to a run; None: it did not.
+# The time fields of a run, by filter key. Each gives None if the run has no such time.
 _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     "created": lambda run: run.create_time_ms,
     "due": lambda run: run.due_time_ms,
@@ -88,7 +88,7 @@ QUEUE_TERMS = "paused or limited with =true or =false"
 class RunFilter:
     tests: tuple[RunTest, ...] = ()
     with_children: bool = False  # only a filter that asks about children matches any
-    parent: str = ""  # whose children alone it matches
+    parent: str = ""  # if set, only this run's children match
 
     def matches(self, run: Run, spec: JobSpec) -> bool:
         if run.origin.child is not None and not self.with_children:
@@ -106,7 +106,7 @@ class JobFilter:
 
 @dataclass(frozen=True, slots=True)
 class _Term:
-    key: str  # `label.` alone stands for any label
+    key: str  # `label.` for a label term, whose own key is in `label`
     operator: str
     value: str
     label: str = ""
@@ -116,7 +116,7 @@ class _Term:
 
 
 def run_filter(text: str, faults: Violations, *, is_export: bool = False) -> RunFilter:
-    """Reads a filter of runs; see `RUN_TERMS`."""
+    """Parses a filter of runs; see `RUN_TERMS`."""
     tests, words, with_children, parent = [], set(), False, ""
     for term in _terms(text, faults, RUN_TERMS):
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
@@ -143,7 +143,7 @@ def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
 
 
 def job_filter(text: str, faults: Violations) -> JobFilter:
-    """Reads a filter of jobs; see `JOB_TERMS`."""
+    """Parses a filter of jobs; see `JOB_TERMS`."""
     tests = []
     for term in _terms(text, faults, JOB_TERMS):
         test = _job_test(term, faults)
@@ -153,7 +153,7 @@ def job_filter(text: str, faults: Violations) -> JobFilter:
 
 
 def queue_filter(text: str, faults: Violations) -> QueueTest:
-    """Reads a filter of queues and namespaces, by what is stored of them; see `QUEUE_TERMS`."""
+    """Parses a filter of queues and namespaces by their stored limits; see `QUEUE_TERMS`."""
     wanted: list[tuple[QueueTest, bool]] = []
     for term in _terms(text, faults, QUEUE_TERMS):
         flag = _QUEUE_FLAGS.get(term.key)
@@ -297,7 +297,7 @@ def _terms(text: str, faults: Violations, allowed: str) -> list[_Term]:
 
 def _term(word: str) -> _Term | None:
     if word.startswith(LABEL):
-        # A label's key may hold anything but blanks and `=`, the other signs of comparison too.
+        # A label key may contain `<` and `>`, so split only at `=`.
         key, equals, value = word.removeprefix(LABEL).partition("=")
         return _Term(LABEL, "=", _unquoted(value), key) if key and equals else None
     match = _TERM.fullmatch(word)
@@ -309,12 +309,12 @@ def _unquoted(value: str) -> str:
 
 
 def _job(value: str) -> str:
-    """The full name of a job; "" for what is none."""
+    """The full job name, or "" if the value is not a valid one."""
     return job_name(value, "filter", Violations())
 
 
 def _instant(text: str) -> int | None:
-    """UTC milliseconds; a date stands for its first instant in UTC. None: it is neither."""
+    """Parses a time to UTC milliseconds, or returns None. A date means midnight UTC."""
     if not _INSTANT.fullmatch(text):
         return None
     try:

@@ -1,8 +1,8 @@
-"""Lists: an order to walk in, pages cut by count and by bytes, slices that let the node breathe.
+"""Pagination for list calls: sorted names, page limits by count and bytes, and time slices.
 
-A page token says where the next page goes on, and for which list: presented with other parameters
-it is refused. It holds no state of the server, so a page can be asked of any node. Everything that
-walks a long list does so through `Slices`, since Raft and the API share one event loop.
+A page token holds the position of the next page and a digest of the list's parameters, so it is
+rejected for any other list. It refers to no server state, so any node can serve the next page. Raft
+and the API share one event loop, so every long scan must yield through `Slices`.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from tocsin_node.admission import RequestError, Violation
 from tocsin_node.clock import ClusterClock
 from tocsin_node.runtime.slicing import TimeSlice
 
-# A page ends before it outgrows this; well below the limit of a message, 4 MiB.
+# Maximum size of a page, well below the message limit of 4 MiB.
 PAGE_BYTES_MAX = 3 * 1024 * 1024
-TOKEN_CHARS_MAX = 2_048  # two ids of a worker, of 128 characters of 4 bytes each, fit
+TOKEN_CHARS_MAX = 2_048  # fits a worker id and an instance id of 128 four-byte characters
 
-LOOK_EVERY = 64  # items between two looks at the clock
-TURNS_BETWEEN = 10  # measured: one turn gives Raft too little, ten keep its commits at their pace
+LOOK_EVERY = 64  # items between two checks of the time slice
+TURNS_BETWEEN = 10  # event loop turns per pause; measured: one slows Raft commits, ten do not
 
 BUCKET_MAX = 2_000
-SORTED_AT_ONCE = 10_000  # names, in some milliseconds
+SORTED_AT_ONCE = 10_000  # names per sort, which takes a few milliseconds
 
 
 class Slices:
-    """Lets others have their turn while long lists are walked, however many at once."""
+    """Creates the time slices of list scans, and makes concurrent scans pause one at a time."""
 
     def __init__(self, clock: ClusterClock) -> None:
         self._clock = clock
@@ -54,14 +54,14 @@ class Slice(TimeSlice):
     look = TimeSlice.pause_if_expired
 
     async def _yield(self) -> None:
-        # One pause at a time: the slices of several walks would add up to a long gap for Raft.
+        # Pause one scan at a time, or the slices of several would add up and starve Raft.
         async with self._one_pause:
             for _ in range(TURNS_BETWEEN):
                 await asyncio.sleep(0)
 
 
 class Page:
-    """Counts what one page holds."""
+    """Tracks the room left on one page, in items and bytes."""
 
     def __init__(self, size: int) -> None:
         self._items_left = size
@@ -69,7 +69,7 @@ class Page:
         self._empty = True
 
     def takes(self, size_bytes: int) -> bool:
-        """Whether an item still fits; the first one always does. Takes it if so."""
+        """Counts an item and returns True if it fits. The first item always fits."""
         if not self._empty and (self._items_left < 1 or size_bytes > self._bytes_left):
             return False
         self._empty = False
@@ -84,24 +84,24 @@ class _Token(msgspec.Struct, array_like=True):
     name: str
 
 
-Position = tuple[int, str]  # time (UTC milliseconds; 0 where names alone order) and name
+Position = tuple[int, str]  # time (UTC milliseconds; 0 in lists sorted by name) and name
 
 
 def encode_token(position: Position, *parameters: str) -> str:
-    """The token of the page after an item.
+    """Returns the token of the page that follows `position`.
 
     Args:
-        parameters: what else the list depends on: the method, the parent, the filter.
+        parameters: identify the list: its method, parent and filter.
     """
     token = _Token(_digest(parameters), *position)
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(token)).decode().rstrip("=")
 
 
 def decode_token(text: str, *parameters: str) -> Position | None:
-    """Where a page goes on; None for the first page.
+    """Returns the position that a page follows; None for the first page.
 
     Raises:
-        RequestError: PAGE_TOKEN_INVALID, the token is not one of this list.
+        RequestError: PAGE_TOKEN_INVALID, if the token does not belong to this list.
     """
     if not text:
         return None
@@ -134,21 +134,21 @@ def not_a_token(message: str = "") -> RequestError:
 
 
 class SortedNames:
-    """Names in order, in buckets, so that adding one does not move a million.
+    """A sorted set of names, stored in buckets so that an insert moves few items.
 
-    Made in any thread, and in short steps: sorting a million at once would keep all others waiting.
+    Any thread may build it. It sorts in chunks, because one large sort would hold the GIL.
     """
 
     def __init__(self, names: Iterable[str] = ()) -> None:
         parts = [sorted(part) for part in _parts(names, SORTED_AT_ONCE)]
         apart = all(one[-1] < other[0] for one, other in pairwise(parts))
         ordered = chain.from_iterable(parts) if apart else merge(*parts)
-        # The first is there also when it is empty; each holds names from its bound to the next one.
+        # Each bucket holds the names from its bound up to the next. Only the first may be empty.
         self._buckets = list(_parts(ordered, BUCKET_MAX // 2)) or [[]]
         self._bounds = ["", *(bucket[0] for bucket in self._buckets[1:])]
 
     def add(self, name: str) -> None:
-        """Adds a name; one that is there already stays."""
+        """Adds a name, unless it is present."""
         at = bisect_right(self._bounds, name) - 1
         bucket = self._buckets[at]
         place = bisect_left(bucket, name)
@@ -159,7 +159,7 @@ class SortedNames:
             self._split(at)
 
     def add_all(self, names: Iterable[str]) -> None:
-        """Adds names; quick where nothing lies between them, as in a batch of new jobs."""
+        """Adds names. This is fast if no existing name sorts between them, as with new jobs."""
         ordered = sorted(names)
         if not ordered:
             return
@@ -192,7 +192,7 @@ class SortedNames:
                 del self._buckets[at], self._bounds[at]
 
     def after(self, name: str, *, most: int) -> list[str]:
-        """At most so many of the names greater than one, in order."""
+        """Returns up to `most` names that sort after `name`, in order."""
         found: list[str] = []
         at = bisect_right(self._bounds, name) - 1
         for bucket in self._buckets[at:]:

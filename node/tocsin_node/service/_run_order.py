@@ -20,12 +20,13 @@ _Key = TypeVar("_Key", bound=tuple[Any, ...])
 
 
 class RunOrder(Generic[_Key]):
-    """It is built by the first request after a move, and extended by each later one.
+    """Built by the first request after a move, and extended by each later request.
 
     Args:
-        key: a run's place, which starts with a cluster time and ends with its name; None for none.
-        index: the log index at which the run got that place.
-        since: names that include those that got theirs after an index. Must tolerate pauses.
+        key: returns a run's sort key, which starts with a cluster time and ends with its name, or
+            None to leave the run out.
+        index: returns the log index at which a run got its key.
+        since: yields at least the runs that got their key after an index. Must tolerate pauses.
     """
 
     def __init__(
@@ -37,7 +38,7 @@ class RunOrder(Generic[_Key]):
     ) -> None:
         self._replica = replica
         self._key, self._index, self._since = key, index, since
-        self._keys: list[_Key] = []  # also of runs that are gone
+        self._keys: list[_Key] = []  # includes keys of runs that are gone
         self._basis: object = None
         self._until = 0
         self._one_update = asyncio.Lock()
@@ -61,7 +62,7 @@ class RunOrder(Generic[_Key]):
             return until
 
     def after(self, key: _Key) -> Iterator[tuple[_Key, Run | None]]:
-        """The later keys in order, each with its run unless that has left the place."""
+        """Yields the later keys in order, each with its run, or None if the key is outdated."""
         while keys := self._keys[(at := bisect_right(self._keys, key)) : at + KEYS_AT_ONCE]:
             yield from map(self._with_run, keys)
             key = keys[-1]

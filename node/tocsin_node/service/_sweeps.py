@@ -1,11 +1,10 @@
-"""Changes of many runs at once: found by a filter, made in slices, by the leader that was asked.
+"""Cancels or retries all runs that match a filter, in batches, on the leader.
 
-    request --> find what matches --> SweepRuns, SweepRuns, ... , SweepRuns(last) --> answer
+request --> find matching runs --> SweepRuns, SweepRuns, ... , SweepRuns(last) --> response
 
-Each slice is an entry of its own, so that the node goes on with its other work between them. The
-work belongs to no call: it goes on when its caller has gone, and a call with the same request id
-joins it. When the leader is lost, the caller hears so and asks the next one, which goes on with
-what the state says is left. Owns that work alone: which runs are still concerned core/runs says.
+Each batch is its own log entry, so the node does other work in between. A sweep outlives its call,
+and a call with the same request id joins it. After a leader change the caller retries, and the new
+leader continues from the state. `core_runs.concerns` decides which runs still need the change.
 """
 
 from __future__ import annotations
@@ -36,18 +35,18 @@ from tocsin_node.service._filters import RunFilter, runs_of_job
 from tocsin_node.service._pages import LOOK_EVERY, Slices
 from tocsin_node.service.node_limit import NodeLimit
 
-SLICE_RUNS = 100  # in one entry: a few milliseconds of work for each node
-SWEEPS_MAX = 100  # at once
-ANSWER_WITHIN_S = 2.0  # how far it has come, if it is not over by then
+SLICE_RUNS = 100  # runs per log entry: a few milliseconds of work for each node
+SWEEPS_MAX = 100  # concurrent sweeps on one node
+ANSWER_WITHIN_S = 2.0  # after this long, the call returns the progress so far
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Wide:
-    """What a wide request asks for."""
+    """A request to cancel or retry all runs that match a filter."""
 
-    retry: bool  # else cancel
+    retry: bool  # False means cancel
     parent: Parent
     filter: RunFilter
     reason: str = ""
@@ -56,7 +55,7 @@ class Wide:
 
 
 class Sweeps:
-    """The wide requests that this node is at work on."""
+    """The sweeps that are running on this node."""
 
     def __init__(self, replica: Replica, slices: Slices) -> None:
         self._replica = replica
@@ -65,22 +64,22 @@ class Sweeps:
         self._limit = NodeLimit(replica, shares.BULK_OPERATIONS, SWEEPS_MAX)
 
     async def close(self) -> None:
-        """Stops where it is; whoever leads goes on when it is asked again."""
+        """Cancels all sweeps. A leader continues each one when its request is repeated."""
         tasks = [task for _, task in self._tasks.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def change(self, key: RequestKey, wide: Wide, *, holder: str, timeout: float) -> Sweep:
-        """Begins, joins or repeats a request; how far it has come when it is over, or for now.
+        """Starts or joins a sweep. Returns its result, or its progress if it takes long.
 
-        The caller has seen to it that the state is current.
+        The caller must have passed a read barrier.
 
         Args:
-            holder: whose share of the node's limit a new request uses until it is over.
+            holder: whose share of the node's limit a new sweep uses while it runs.
 
         Raises:
-            RequestError, RaftError: as any change; what was done until then stays done.
+            RequestError, RaftError: as for any write. Batches already applied stay applied.
         """
         request_id = self._replica.state.requests.id_of(key)
         under_way = self._tasks.get(request_id)
@@ -129,7 +128,7 @@ class Sweeps:
         return Sweep(swept.matched_count + count, swept.changed_count + count, more.done)
 
     async def count(self, wide: Wide) -> Counter[str]:
-        """How many runs of each job a request would concern."""
+        """Counts the runs that a request would change, by job."""
         index = self._replica.state.index + 1
         return Counter(name.rpartition("/")[0] for name in await self._matching(wide, index))
 
@@ -161,7 +160,7 @@ class Sweeps:
                 return swept
 
     async def _matching(self, wide: Wide, index: int) -> list[str]:
-        """Names of the runs that a request is still to change, those made first in front."""
+        """The names of the runs that a request has yet to change, oldest first."""
         state, found, pace = self._replica.state, list[str](), self._slices.begin()
         names = self._candidates(wide)
         while part := list(islice(names, LOOK_EVERY)):

@@ -1,8 +1,7 @@
-"""What another release of the time zone database would move, and the change to it.
+"""The calls behind `tocsin cluster tzdata`: status, preview and apply.
 
-Owns the calls of `tocsin cluster tzdata`: who has which release, the plan, and that nothing is
-applied before every member has it. What a plan says is what a step of the change does, since both
-ask the planner. Refuses to move a fire itself: the wide change does (core/rules/zones.py).
+A new tzdata release is applied only when every member has it. The preview and the change both use
+the planner, so they agree. A bulk operation replans the jobs (core/rules/zones.py).
 """
 
 from __future__ import annotations
@@ -43,20 +42,20 @@ from tocsin_node.schedule import (
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import LOOK_EVERY, Page, Slices, decode_token, encode_token
 
-PAGE_JOBS_MAX = 5_000  # planned for one page, however few of them move
-AHEAD_MS = 2 * 366 * DAY_MS  # how far a plan looks for the first fire that moves
+PAGE_JOBS_MAX = 5_000  # most jobs examined for one page, however few of them move
+AHEAD_MS = 2 * 366 * DAY_MS  # how far a preview looks for the first occurrence that moves
 SORTED_PART = 5_000
 BEGIN_TRIES = 5
 
 
 @dataclass
 class _Update:
-    """What the installed release changes."""
+    """The differences between the installed tzdata and the rules that the cluster stores."""
 
     release: str
-    changed: dict[str, str]  # by zone, the release whose rules it has now
-    rules: Mapping[str, str]  # of each zone in use, as it will be
-    # By calendar object: as it will be. Kept with the objects, so an identity means the same one.
+    changed: dict[str, str]  # current release of each zone whose rules change
+    rules: Mapping[str, str]  # release of each zone in use, after the update
+    # (old, updated) calendars by id() of the old one, which is kept so that its id is not reused.
     calendars: dict[int, tuple[CalendarSpec, CalendarSpec]] = field(default_factory=dict)
 
     def calendar(self, spec: CalendarSpec) -> CalendarSpec:
@@ -69,7 +68,7 @@ class _Update:
 
 
 class Tzdata:
-    """Serves from the leader's replica."""
+    """Implements the tzdata calls of `ClusterService` on the leader."""
 
     def __init__(
         self, replica: Replica, fitness: NodeFitness, keeper: ZoneKeeper, slices: Slices
@@ -99,7 +98,7 @@ class Tzdata:
             _convert.put_change(response.change, change)
         return response
 
-    # -- the plan ----------------------------------------------------------------------------------
+    # -- preview -----------------------------------------------------------------------------------
 
     async def preview(
         self, request: cluster_pb2.PreviewTzdataRequest
@@ -134,7 +133,7 @@ class Tzdata:
         return response
 
     async def _update(self) -> _Update:
-        """What this node's release changes.
+        """Compares this node's tzdata with the stored zone rules.
 
         Raises:
             RequestError: TZDATA_TOO_OLD.
@@ -157,7 +156,7 @@ class Tzdata:
         return _Update(database.release, changed, rules)
 
     async def _concerned(self, update: _Update, after: str) -> AsyncIterator[str]:
-        """The jobs after a name that have a zone whose rules change, in order."""
+        """Yields the jobs that use a changed zone, in name order, starting after `after`."""
         if not update.changed:
             return
         state, pace = self._replica.state, self._slices.begin()
@@ -175,7 +174,7 @@ class Tzdata:
             yield name
 
     def _move(self, update: _Update, job: Job) -> cluster_pb2.TzdataMove | None:
-        """What the change moves first of a job; None: nothing in the next two years."""
+        """The first occurrence of a job that the update moves; None if none within two years."""
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         calendars = tuple(map(update.calendar, state.calendars_of(job.template)))
         schedules, plan = planner.by_rules(state, job, update.rules, calendars)
@@ -187,7 +186,7 @@ class Tzdata:
             if found is None:
                 return None
             zone, old_ms, new_ms = found
-        if zone is None:  # of a calendar
+        if zone is None:  # the changed zone belongs to a calendar
             zone = next(one.time_zone for one in calendars if one.time_zone in update.changed)
         move = cluster_pb2.TzdataMove(job=job.name, time_zone=zone)
         if old_ms is not None:
@@ -205,7 +204,7 @@ class Tzdata:
     def _later(
         self, update: _Update, job: Job, schedules: tuple[Schedule, ...], now_ms: int
     ) -> tuple[str, int | None, int | None] | None:
-        """The first fire after the next one that is moved: its zone, old and new instant."""
+        """Finds the first moved occurrence beyond the next: its zone, old time and new time."""
         after_ms = max(now_ms, job.mark_time_ms)
         for before, after in zip(job.template.schedules, schedules, strict=True):
             key = zones.zone_of(before)
@@ -229,11 +228,11 @@ class Tzdata:
                 return key, old_ms, new_ms
         return None
 
-    # -- the change --------------------------------------------------------------------------------
+    # -- apply -------------------------------------------------------------------------------------
 
     async def apply(self, *, timeout: float) -> cluster_pb2.ApplyTzdataResponse:
         for left in reversed(range(BEGIN_TRIES)):
-            # Also so that a leader that is none any more changes nothing.
+            # Confirm leadership first, so that a deposed leader changes nothing.
             await self._replica.engine.confirm_leadership(timeout=timeout)
             update = await self._update()
             state = self._replica.state

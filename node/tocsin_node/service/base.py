@@ -1,8 +1,7 @@
-"""How a service carries out a change: decide on the present state, propose, and again if it moved.
+"""The write path that services share: plan on the current state, propose, and retry on conflict.
 
-Owns the order of that, what a repeated request means, and when an answer may be given without
-writing anything: only after a read barrier, so it is never that of a node which has lost its office
-without having noticed. Refuses to know what is decided.
+It also handles repeated requests. A response that needs no write is returned only after a read
+barrier, so it never comes from a deposed leader's stale state.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from tocsin_node.schedule import parse_cron
 from tocsin_node.service import status
 from tocsin_node.service.context import CallContext
 
-REPLANS_MAX = 8  # of one change, while others change the same thing
+REPLANS_MAX = 8  # most tries of one write under concurrent changes
 
-SETTLE_STEPS_MAX = 1_000  # of one change; 87 settle a day of seconds
+SETTLE_STEPS_MAX = 1_000  # per write; 87 steps settle a day of a job that is due every second
 
 _T = TypeVar("_T")
 
-# Where another change of the same thing came first; it is decided again on what that left.
+# Rejections that mean a concurrent change came first. The write is then planned again.
 _MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
 @dataclass(frozen=True)
 class Known:
-    """An answer for which nothing has to be written, if the state it came from is current."""
+    """A response that needs no write. It is valid only if it was computed from current state."""
 
     answer: Any
 
@@ -45,28 +44,28 @@ Decide = Callable[[], Command | Known]
 
 
 async def settled(decide: Callable[[], _T], replica: Replica, *, timeout: float) -> _T:
-    """Decides, after having taken the steps that are too much for the entry of the change itself.
+    """Calls `decide`, first committing any backlog of occurrences that is too large for one entry.
 
-    What a step has decided stays so: a caller whose time is up goes on from there next time.
+    Committed steps persist, so a caller that times out continues from there when it retries.
     """
     for _ in range(SETTLE_STEPS_MAX):
         try:
             return decide()
         except planner.Backlog as behind:
-            with contextlib.suppress(Refused):  # somebody else came first: look again
+            with contextlib.suppress(Refused):  # lost a race; plan again
                 await replica.execute(behind.step, timeout=timeout)
     raise RequestError("OVERLOADED", "too many overdue occurrences must be processed first; retry")
 
 
 def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> list[_T]:
-    """The answers to a call that was carried out in parts.
+    """Returns the results of a call that ran in parts, or raises the first failure.
 
     Args:
-        begun: some of it was done before these parts.
+        begun: whether the call had already changed something before these parts.
 
     Raises:
-        OutcomeUnknown: a part was refused, and others may have been done; its refusal would say
-            that nothing was.
+        OutcomeUnknown: one part failed in Raft and others may have been applied. Its own error
+            would wrongly claim that nothing changed.
     """
     answers: list[_T] = []
     failed: list[BaseException] = []
@@ -84,17 +83,17 @@ def all_answers(parts: Sequence[_T | BaseException], *, begun: bool = False) -> 
 
 
 class ServiceBase:
-    """What services that change the state have in common."""
+    """The base class of services that write to the replicated state."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
 
     async def _change(self, decide: Decide, context: CallContext, *, name: str = "") -> Any:
-        """Decides and proposes, again while others change the same thing; then what it yielded.
+        """Plans and proposes a write, retrying on conflicts, and returns its result.
 
-        A job that is given by its name and waits for a wide change is reached by that one first.
+        If a bulk operation has yet to replan the job `name`, that is done first.
 
-        A refusal, and an answer without a command, count only if the state is known to be current.
+        A rejection, or a response without a command, is returned only after a read barrier.
         """
         is_current = False
         for attempt in range(REPLANS_MAX):
@@ -109,7 +108,7 @@ class ServiceBase:
             if isinstance(decided, Command):
                 refused_now = machine.refusal(self._replica.state, decided)
                 if refused_now is not None and not is_current:
-                    decided = None  # asked again when the state is known to be current
+                    decided = None  # plan again after a read barrier
                 elif refused_now is not None and refused_now.reason not in _MOVED:
                     raise status.of_rejected(refused_now)
             if isinstance(decided, Command):
@@ -127,21 +126,21 @@ class ServiceBase:
         raise RequestError("STALE_PLAN", "update conflicted with concurrent changes; retry")
 
     async def _reach(self, name: str, context: CallContext) -> None:
-        """Takes the steps of wide changes that the job still waits for."""
+        """Replans a job now, if a bulk operation has yet to reach it."""
         state = self._replica.state
         for _ in range(REPLANS_MAX):
             job = state.job(name) if state.wide_active else None
             step = planner.replan(state, job, self._replica.clock.now_ms()) if job else None
             if step is None:
                 return
-            with contextlib.suppress(Refused):  # somebody else came first: look again
+            with contextlib.suppress(Refused):  # lost a race; plan again
                 await self._replica.execute(step, timeout=context.timeout_s())
 
     async def _execute(self, command: Command, context: CallContext) -> Any:
-        """Proposes what is not refused as the state is now; what it yielded.
+        """Proposes a command unless the current state rejects it, and returns its result.
 
         Raises:
-            RequestError, Refused: as it would be, or was, refused by the state machine.
+            RequestError, Refused: the state machine would reject it, or did.
         """
         if machine.refusal(self._replica.state, command) is not None:
             await self._fresh(False, context)
@@ -175,10 +174,10 @@ class ServiceBase:
             raise status.of_rejected(refused.rejected) from None
 
     def _repeated(self, key: RequestKey) -> int | None:
-        """Log index of this very request, if it was accepted before.
+        """The log index of this same request, if it was accepted earlier.
 
         Raises:
-            RequestError: REQUEST_ID_REUSED, another request had its id.
+            RequestError: REQUEST_ID_REUSED, if a different request used its id.
         """
         known = self._replica.state.requests.find(key)
         if known is None:

@@ -1,4 +1,4 @@
-"""CalendarService: exclusion calendars in, what they exclude and how far their changes are out."""
+"""CalendarService: stores, lists and previews exclusion calendars."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tocsin_node.service.context import CallContext
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
 PREVIEW_S = 10 * 366 * DAY_S  # how far ahead a preview looks
-LOOK_DAYS = 200  # of them at a time
+LOOK_DAYS = 200  # days searched between two checks of the time slice
 _WEEKDAYS = (
     calendar_pb2.WEEKDAY_SUNDAY,
     calendar_pb2.WEEKDAY_MONDAY,
@@ -39,7 +39,7 @@ _WEEKDAYS = (
 
 
 class CalendarService(ServiceBase):
-    """Serves from the replica of this node; which calls reach it, the edge decides."""
+    """Serves from this node's replica. service/routing.py decides which calls reach it."""
 
     def __init__(self, replica: Replica, slices: Slices, zones: ZoneKeeper) -> None:
         super().__init__(replica)
@@ -217,7 +217,7 @@ class CalendarService(ServiceBase):
         return response
 
     def _by_rules(self, spec: CalendarSpec) -> CalendarSpec:
-        """A calendar with the rules that its zone has in the cluster."""
+        """Pins a calendar to the cluster's stored rules for its zone."""
         return replace(spec, rules=self._replica.state.zones.get(spec.time_zone, ""))
 
     def _stored(self, name: str) -> Calendar:
@@ -230,7 +230,7 @@ class CalendarService(ServiceBase):
         return shown(self._replica.state, self._stored(name))
 
     def _answer(self, changed: object) -> calendar_pb2.Calendar:
-        """What a command yielded; a repeated one may find the calendar deleted since."""
+        """Converts a write's result. A repeated request may find that the calendar is deleted."""
         if isinstance(changed, calendar_pb2.Calendar):
             return changed
         if changed is None:
@@ -239,7 +239,7 @@ class CalendarService(ServiceBase):
 
 
 def shown(state: State, stored: Calendar) -> calendar_pb2.Calendar:
-    """A calendar as it is now."""
+    """Converts a calendar's definition and current status."""
     proto = definition(stored.name, stored.spec)
     proto.uid, proto.etag = stored.uid, stored.version
     _convert.put_time(proto.create_time, stored.create_time_ms)
@@ -252,7 +252,7 @@ def shown(state: State, stored: Calendar) -> calendar_pb2.Calendar:
 
 
 def definition(name: str, spec: CalendarSpec) -> calendar_pb2.Calendar:
-    """What the author of a calendar defines, with every default written out."""
+    """Converts only the user-defined fields of a calendar, with every default filled in."""
     proto = calendar_pb2.Calendar(
         name=name, time_zone=spec.time_zone, crons=spec.crons, description=spec.description
     )

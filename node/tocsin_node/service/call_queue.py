@@ -26,7 +26,7 @@ from tocsin_node.service.routing import UnaryHandler
 RUNNING_MAX = 256
 RUNNING_EACH_MAX = 64  # of one principal
 QUEUED_MAX = 10_000
-UNIT_BYTES = 16 * 1024  # a request counts once more for each, which bounds the queue's memory
+UNIT_BYTES = 16 * 1024  # each unit of a request's size counts as a call, to bound memory
 MARGIN_S = 0.25  # a call that has less time left would expire while it is handled
 
 # Clients use these to tell a slow leader from a lost one, and operators to repair the cluster.

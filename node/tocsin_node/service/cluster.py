@@ -1,6 +1,6 @@
-"""ClusterService: what this node knows of the cluster, its state as a backup, and who leads.
+"""ClusterService: status, backups, clock and tzdata control, and leadership transfer.
 
-Status and backups are answered by the asked node itself, quorum or not; a transfer by the leader.
+Any node serves status and backups itself, even without a quorum. The leader handles transfers.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from tocsin_node.service.diagnostics import DiagnosticMethods
 from tocsin_node.service.members import MemberMethods
 from tocsin_node.service.routing import LeaderStatus
 
-# Writes wait while leadership moves, so it is tried for no longer than this.
+# Writes wait during a leadership transfer, so its duration is limited.
 TRANSFER_TIMEOUT_S = 3.0
-# A node that is further behind is not waited for at all.
+# A transfer to a node that lags by more log entries is refused at once.
 TRANSFER_LAG_MAX = 10_000
 BACKUP_CHUNK_BYTES = 1024 * 1024
 
@@ -48,9 +48,11 @@ log = logging.getLogger(__name__)
 
 
 class ClusterService(MemberMethods, DiagnosticMethods):
-    """Args:
-    folder: where a backup may lie while it is sent; the node removes what is left at its start.
-    worker_count: counts this node's sessions on any of the given queues; None means all.
+    """Implements ClusterService.
+
+    Args:
+        folder: holds backups while they are sent. The node removes leftovers at startup.
+        worker_count: counts this node's sessions on any of the given queues; None means all.
     """
 
     def __init__(
@@ -134,9 +136,9 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise RequestError(
                 "NODE_NOT_FOUND",
                 f"there is no node {shown(node_id)}",
-                detail={"node": node_id[:64]},  # the name itself, for programs
+                detail={"node": node_id[:64]},  # unquoted, for programs
             )
-        # Also so that a leader that is none any more changes nothing.
+        # Confirm leadership first, so that a deposed leader changes nothing.
         await self._replica.engine.confirm_leadership(timeout=context.timeout_s())
         try:
             clock.trust(node_id)
@@ -192,7 +194,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         return cluster_pb2.TransferLeadershipResponse(leader_id=leader_id, term=engine.term)
 
     def _refuse_far_behind(self, target_id: str) -> None:
-        """Before writes have to wait for a transfer that cannot succeed soon."""
+        """Refuses a transfer that cannot succeed soon, before it makes writes wait."""
         engine = self._replica.engine
         for peer in engine.peer_status():
             if peer.id != target_id:
@@ -210,7 +212,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
     async def StreamSnapshot(  # noqa: N802
         self, request: cluster_pb2.StreamSnapshotRequest, context: CallContext
     ) -> AsyncIterator[cluster_pb2.StreamSnapshotResponse]:
-        """Writes the state to a file first: it is sent at the caller's pace, and changes on."""
+        """Streams a backup from a temporary file, because the state changes while it is sent."""
         if self._backing_up:
             raise RequestError(
                 "OVERLOADED", "a backup is already in progress on this node; try another node"
@@ -223,7 +225,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
         )
         try:
-            # What has begun is not stopped half-way: the file is removed when it is there.
+            # Finish the write even if the call is cancelled, and remove the file afterwards.
             snapshot = await asyncio.shield(writing)
             async for part in _parts(file, snapshot.at):
                 yield part
@@ -235,12 +237,12 @@ class ClusterService(MemberMethods, DiagnosticMethods):
 
     def _forget(self, file: Path) -> None:
         self._backing_up = False
-        # Freeing a large file takes its time.
+        # Deleting a large file is slow, so do it in a thread.
         asyncio.get_running_loop().run_in_executor(None, lambda: file.unlink(missing_ok=True))
 
 
 async def _parts(file: Path, index: int) -> AsyncIterator[cluster_pb2.StreamSnapshotResponse]:
-    """The pieces of a file, then its checksum."""
+    """Yields a file in chunks, then its checksum."""
     checksum = hashlib.sha256()
     with file.open("rb") as source:
         total_bytes = os.fstat(source.fileno()).st_size

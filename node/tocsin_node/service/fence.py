@@ -1,4 +1,4 @@
-"""FenceService: checks names and lengths; core/rules/fence.py says who may pass."""
+"""FenceService: validates requests. core/rules/fence.py decides who may advance a fence."""
 
 from __future__ import annotations
 
@@ -22,8 +22,6 @@ TTL_MS_MAX = 365 * DAY_MS
 
 
 class FenceService(ServiceBase):
-    """The fences of one replica."""
-
     async def AdvanceFence(  # noqa: N802
         self, request: fence_pb2.AdvanceFenceRequest, context: CallContext
     ) -> fence_pb2.AdvanceFenceResponse:

@@ -268,7 +268,7 @@ class Dispatcher(LeaderLoop):
         size_bytes = 0
         for ticket, result in zip(batch.tickets, results, strict=True):
             name = ticket.run
-            if not isinstance(result, Applied):  # faster than a check that fails
+            if not isinstance(result, Applied):  # faster than testing for `Rejected`
                 self._refused(name, result)
                 continue
             run = result.value

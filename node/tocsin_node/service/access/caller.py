@@ -47,12 +47,12 @@ class Caller:
 
     @functools.cached_property
     def scopes(self) -> Mapping[Role, frozenset[str]]:
-        """Where the caller holds each role, directly or through a stronger one."""
+        """The scopes in which the caller holds each role, directly or through a stronger one."""
         return _scopes(self.roles)
 
     @functools.cached_property
     def party(self) -> str:
-        """Whose turns and limits its calls use. A team gains none by adding principals."""
+        """The key for fair queuing and limits. A team's principals share one, so more gain none."""
         return f"{team}:*" if (team := team_of(self.name)) else self.name
 
     def has(self, role: Role, scope: str = ALL) -> bool:

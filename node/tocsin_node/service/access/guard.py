@@ -31,7 +31,7 @@ from tocsin_node.service.methods import METHODS, PATH_PREFIX, Method, Route
 from tocsin_node.service.routing import LeaderStatus, Router, UnaryHandler
 
 TICK_S = 1.0
-OUT_OF_TOUCH_MS = 60_000  # without a leader, after which replicated tokens are not trusted
+OUT_OF_TOUCH_MS = 60_000  # after this long without a leader, replicated tokens are not trusted
 FAILURES_PER_TICK_MAX = 20  # per address
 DENIALS_LOGGED_PER_TICK = 5
 STREAMS_MAX = 250  # per principal and method
@@ -39,7 +39,7 @@ WORKER_STREAMS_MAX = 2_500  # a fleet shares one principal
 TARGET_LENGTH_MAX = 256
 PUBLIC_BYTES_MAX = 64 * 1024
 PUBLIC_PER_TICK_MAX = 200
-PUBLIC_PER_ADDRESS_MAX = 50  # in a tick
+PUBLIC_PER_ADDRESS_MAX = 50  # calls without a token, per tick
 
 _STATUS = "ClusterService/GetStatus"
 _WORKER_SESSION = "WorkerService/Session"
@@ -52,10 +52,10 @@ class RuleSource(Protocol):
     """How the leader of a shard other than home brings its copy of the access rules up to date."""
 
     async def checked(self, timeout_s: float) -> None:
-        """Waits until it has looked for newer rules in this term. Raises RequestError."""
+        """Waits until the leader has checked for newer rules in this term. Raises RequestError."""
 
     async def refresh(self, timeout_s: float) -> bool:
-        """Takes what home has committed; False if home does not answer."""
+        """Copies the rules that home has committed. Returns False if home does not answer."""
 
 
 class Guard:
@@ -287,7 +287,7 @@ class Guard:
         return caller
 
     async def _ask_home(self, source: RuleSource, method: Method, context: CallContext) -> None:
-        """Updates the copy before it rejects a call. Without home, it decides on known tokens."""
+        """Refreshes the rules from home before rejecting a call. If home is down, uses the copy."""
         await source.checked(context.timeout_s())
         sha256 = bearer_hash(context.authorization)
         caller = self._local_caller(sha256)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 REFETCH_S = 5.0  # the least time between two fetches from one issuer
 FRESH_S = 300.0  # after which keys are fetched again, so that a withdrawn one stops working
-USABLE_S = 86_400.0  # for how long keys are used while their issuer is down
+USABLE_S = 86_400.0  # how long cached keys are used while their issuer is down
 WAIT_S = 5.0
 DISPLAY_NAME_MAX = 128
 NESTING_MAX = 4
@@ -57,7 +57,7 @@ class Keys:
         self._fetch: asyncio.Future[list[Any]] | None = None
 
     async def get(self, *, refetch: bool = False) -> list[Any]:
-        """Empty if the issuer has not responded for too long."""
+        """Returns the keys, or an empty list if the issuer has been down for too long."""
         if refetch or self._elapsed_s() - self._fetched > FRESH_S:
             if self._fetch is None and self._elapsed_s() - self._tried >= REFETCH_S:
                 self._tried = self._elapsed_s()
@@ -106,7 +106,7 @@ class Issuers:
         return self._keys[name].problem
 
     async def verify(self, text: str, nonce_secret: str, now_s: float) -> Identity:
-        """Raises RequestError."""
+        """Verifies an ID token and returns its identity. Raises RequestError."""
         if not self.configured:
             raise RequestError("AUTH_DISABLED", "the leader's cluster file lists no issuers")
         run = asyncio.get_running_loop().run_in_executor
@@ -130,7 +130,7 @@ class Issuers:
 
 
 def _identify(token: IdToken, keys: list[Any], nonce_secret: str, now_s: float) -> Identity | None:
-    """None if none of the keys signed the token."""
+    """Returns the token's identity, or None if none of the keys signed it."""
     if not token.is_signed_by(keys):
         return None
     token.check(now_s, nonce_secret)

@@ -31,7 +31,7 @@ class Permission:
     public: bool = False
 
     def admits(self, caller: Caller) -> bool:
-        """The part of the check that does not need the request."""
+        """Checks the part of the permission that does not depend on the request."""
         return not self.roles or any(caller.scopes[role] for role in self.roles)
 
 
@@ -56,7 +56,7 @@ def editor(namespaces: Namespaces) -> Permission:
 
 
 def per_item(*roles: Role) -> Permission:
-    """The handler checks each item against `context.caller`."""
+    """A permission whose handler checks each item against `context.caller`."""
     return Permission(roles)
 
 
@@ -89,12 +89,12 @@ def of_runs(request: Any) -> list[str]:
 
 
 def of_parent(request: Any) -> list[str]:
-    """Without a parent, the handler restricts its results with `Caller.narrow`."""
+    """The parent's namespace. Without one, the handler filters with `Caller.narrow`."""
     return [namespace_of(request.parent)] if request.parent else []
 
 
 def namespaces_of(names: Iterable[str], slashes: int = 1) -> list[str]:
-    """A name with fewer slashes than a full one is in the default namespace."""
+    """The namespaces of names. One with fewer slashes than a full name is in the default one."""
     return [
         namespace_of(name) if name.count("/") >= slashes else DEFAULT_NAMESPACE
         for name in names

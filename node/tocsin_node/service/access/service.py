@@ -205,7 +205,7 @@ class AccessService(SignInCalls):
         response, page = access_pb2.ListAccessEventsResponse(), Page(size)
         for event in heapq.merge(*parts, key=_sequence, reverse=request.newest_first):
             proto = _messages.event_proto(event)
-            if request.administrative_only:  # its numbers have holes anyway
+            if request.administrative_only:  # this log's sequence numbers have gaps anyway
                 proto.follows_gap = not request.newest_first and after < evicted
             else:
                 proto.follows_gap = abs(event.sequence - after) > 1
@@ -216,7 +216,7 @@ class AccessService(SignInCalls):
         return response
 
     def _may_revoke(self, command: commands.ApplyAccess) -> bool:
-        """Judged by the request rather than its effect, so that a repeat confirms a revocation."""
+        """Whether a request may revoke access. Its effect is ignored, so that repeats count too."""
         if command.prune or command.bindings or not command.merge:
             return True
         stored = self._replica.state.access.tokens
@@ -246,7 +246,7 @@ def merge_plans(plans: list[access_pb2.PlanAccessResponse]) -> access_pb2.PlanAc
 
 
 def _needs_schema_6(principal: access_pb2.Principal) -> bool:
-    """Older nodes cannot read the owner role, and do not confine a team's principals."""
+    """Whether it needs schema 6: older nodes do not know owners or confine team principals."""
     is_owner = any(role.startswith(f"{Role.OWNER}:") for role in principal.roles)
     return is_owner or bool(team_of(principal.name))
 

@@ -1,8 +1,8 @@
-"""ApplyJobs: many definitions in one call, stored in a few log entries.
+"""ApplyJobs: stores many definitions from one call in a few log entries.
 
-Owns the cutting of a batch into parts, each of which is one command under a request id of its own,
-made of the caller's. Where a part ends depends on the request alone, so that a repeat of it is cut
-alike and finds what was done. One job's refusal is that job's result.
+A batch is split into parts. Each is one command, with a request id derived from the caller's. The
+split depends only on the request, so a retry gets the same parts and finds those already applied. A
+rejected job is reported in its own result and does not fail the call.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from tocsin_node.service.base import all_answers, settled
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 from tocsin_node.service.jobs._creating import SHAPES_MAX, Wanted
 
-JOBS_MAX = 1_000  # of one call
-PART_JOBS = 250  # of one command: applying it is one step of the event loop
+JOBS_MAX = 1_000  # per call
+PART_JOBS = 250  # per command; applying one is a single step of the event loop
 PART_BYTES = 128 * 1024
 
 NO_REQUEST = RequestKey("", b"")
@@ -47,7 +47,7 @@ Item = commands.CreateJob | commands.UpdateJob
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of one job of a call."""
+    """The result for one job of a call."""
 
     created: bool = False
     changed: bool = False
@@ -59,11 +59,11 @@ _CREATED = Outcome(created=True, changed=True)
 Batch = commands.ApplyJobs | commands.CreateJobs
 Create = Callable[[RequestKey, Sequence[Wanted]], commands.CreateJobs | None]
 Decide = Callable[[Wanted], Item | None]
-_Part = list[tuple[int, Wanted]]  # with the place of each in the call
+_Part = list[tuple[int, Wanted]]  # each job with its index in the call
 
 
 class Reader:
-    """Reads definitions; many of them are of one shape: alike but for their names and payloads."""
+    """Validates definitions, and caches each shape: a definition without its name and payload."""
 
     def __init__(self, config: Config) -> None:
         self._specs = SpecReader(config)
@@ -71,15 +71,15 @@ class Reader:
         self._known: dict[bytes, JobSpec] = {}
 
     def read(self, job: job_pb2.Job, field: str) -> Wanted:
-        """One definition; the message is as before, since it may have to go to another leader.
+        """Validates one definition. Leaves the message unchanged, because it may be forwarded.
 
         Raises:
-            RequestError: with everything that is wrong in it.
+            RequestError: lists every violation.
         """
         own_name, etag, payload = job.name, job.etag, job.payload
         faults = Violations()
         name = admission.job_name(own_name, f"{field}.name", faults)
-        # What is left without what each job has for itself is the same for all of a shape.
+        # Serialize without the per-job fields, which gives the cache key of the shape.
         job.name, job.payload = "", b""
         if etag:
             job.etag = 0
@@ -103,10 +103,10 @@ class Reader:
     def read_columns(
         self, columns: job_pb2.ApplyJobsRequest.Columns
     ) -> Iterator[Wanted | RequestError]:
-        """Definitions by column, one after the other, as `read` does.
+        """Like `read`, for a columnar request. Yields each definition or its error.
 
         Raises:
-            RequestError: the columns do not belong together.
+            RequestError: the columns are inconsistent.
         """
         names, payloads, written = columns.names, columns.payloads, list(columns.definitions)
         if len(columns.places) != len(names):
@@ -120,7 +120,7 @@ class Reader:
         if names and not 0 <= min(columns.places) <= max(columns.places) < len(written):
             allowed = f"indexes into the {len(written)} definitions"
             raise refuse_field("columns.places", max(columns.places), allowed)
-        # A definition may have to be read for each of its jobs, as if there was a message for it.
+        # A definition may be parsed once per job, so limit the size as if it were repeated.
         read_bytes = sum(len(written[place]) for place in columns.places)
         if read_bytes > MESSAGE_BYTES_MAX:
             allowed = f"{MESSAGE_BYTES_MAX} bytes, counting a definition once per job that uses it"
@@ -159,7 +159,7 @@ class Reader:
 
 
 class Applying:
-    """One call under way."""
+    """One ApplyJobs call in progress."""
 
     def __init__(self, replica: Replica, request: RequestKey, *, timeout_s: float):
         self._replica = replica
@@ -175,16 +175,16 @@ class Applying:
         *,
         rounds: int,
     ) -> list[Outcome]:
-        """Stores what is asked; outcomes in order.
+        """Stores the definitions, and returns their outcomes in order.
 
         Args:
-            wanted: definitions, or why one could not be read.
-            create: the command that makes several jobs, if none is there and they are much alike.
-            decide: the command that makes a job what is wanted, None if it is so already. Asked
-                again, up to `rounds` times, while others change the same job.
+            wanted: each definition, or its validation error.
+            create: returns one command for a whole part, if its jobs are all new and simple.
+            decide: returns the command that creates or updates one job, or None if it is unchanged.
+                Called up to `rounds` times if the job is changed concurrently.
 
         Raises:
-            RequestError, RaftError: of a part nothing is known; the same request may be repeated.
+            RequestError, RaftError: a part's outcome is unknown. The request is safe to repeat.
         """
         done: dict[int, Outcome] = {}
         open_: dict[int, Wanted] = {}
@@ -195,7 +195,7 @@ class Applying:
                 open_[place] = one
         for round_ in range(rounds):
             parts, keys = self._cut(open_, round_)
-            # One after the other into the log, since a job may come after one before it.
+            # Propose the parts in order, because a job may depend on an earlier one.
             stored: list[asyncio.Future[list[Outcome]]] = []
             try:
                 for part, key in zip(parts, keys, strict=True):
@@ -242,7 +242,7 @@ class Applying:
     async def _decide(
         self, key: RequestKey, part: _Part, create: Create, decide: Decide
     ) -> tuple[Batch, dict[int, RequestError]]:
-        """The command for a part, and what refused some of its jobs, by place."""
+        """Returns the command for a part, and the errors of its rejected jobs by index."""
         await self._slice.pause_if_expired()
         created = create(key, [one for _, one in part])
         if created is not None:
@@ -268,7 +268,7 @@ class Applying:
     ) -> list[Outcome]:
         results: list[tuple[str, Result | None]]
         if (said := _all_said(command)) and not self._replica.state.requests.find(command.request):
-            # Nothing is written, and what is answered is true only if this node still leads.
+            # Nothing is written, so a read barrier must confirm that the answer is current.
             await self._replica.engine.read_barrier(timeout=self._timeout_s)
             results = [(mark, None) for mark in said]
         else:
@@ -283,14 +283,14 @@ class Applying:
 
 
 def _all_said(command: Batch) -> list[str]:
-    """What became of each job of a command that changes none; nothing if it changes any."""
+    """The outcome of each job if the command needs no write; otherwise an empty list."""
     if isinstance(command, commands.CreateJobs):
         return []
     said = [item for item in command.items if isinstance(item, str)]
     return said if len(said) == len(command.items) else []
 
 
-# Another change of the same job came first; the next round decides on what it left.
+# Rejections that mean a concurrent change came first. The next round plans the job again.
 _MOVED = frozenset({Reason.STALE_PLAN, Reason.JOB_EXISTS})
 
 
@@ -306,7 +306,7 @@ def _outcome(name: str, mark: str, result: Result | None, refused: RequestError 
 
 
 def _results(applied: Applied) -> list[tuple[str, Result | None]]:
-    """A mark for each item of a command, and its result unless the command is a repeat."""
+    """The outcome code of each item, with its result unless the command was a repeat."""
     value = applied.value
     if isinstance(value, str):
         return [(mark, None) for count, mark in _counted(value) for _ in range(count)]
@@ -315,14 +315,14 @@ def _results(applied: Applied) -> list[tuple[str, Result | None]]:
 
 
 def _counted(text: str) -> Iterator[tuple[int, str]]:
-    """Reads what `jobs.outcomes` wrote."""
+    """Parses the run-length encoded outcomes that `jobs.outcomes` writes."""
     for word in text.split():
         digits = "".join(itertools.takewhile(str.isdigit, word))
         yield int(digits), word.removeprefix(digits)
 
 
 def _has_foreign_upstream(one: Wanted) -> bool:
-    """Such a job starts a part, so that the jobs before it in the call are stored first."""
+    """Whether a job depends on another namespace. It then starts a part, after earlier jobs."""
     after, needs = one.shape.after, one.shape.needs
     upstream = [each.job for each in after] + [each.job for each in needs]
     return any(namespace_of(job) != namespace_of(one.name) for job in upstream)

@@ -1,7 +1,6 @@
-"""The calls of JobService about backfills: counts what one is about, begins, tells of and ends it.
+"""The backfill methods of JobService: start, preview, inspect and cancel.
 
-What may run, and when it is over, core/rules/backfill.py says; leader/backfills.py carries it
-through.
+The rules are in core/rules/backfill.py, and leader/backfills.py creates the runs.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ from tocsin_node.service.base import Known, ServiceBase
 from tocsin_node.service.context import CallContext
 
 AT_ONCE_DEFAULT = 10
-TOTAL_MAX = 100_000  # occurrences of one backfill
+TOTAL_MAX = 100_000  # most occurrences in one backfill
 LEFT_OUT_MAX = 100
-LOOKED_AT_MAX = 1_000_000  # nominal times, excluded ones among them
+LOOKED_AT_MAX = 1_000_000  # most nominal times examined, including excluded ones
 
 
 class Backfills(ServiceBase):
-    """As much of JobService as concerns backfills."""
+    """The part of JobService that handles backfills."""
 
     def __init__(self, replica: Replica, slices: Slices) -> None:
         super().__init__(replica)
@@ -111,7 +110,7 @@ class Backfills(ServiceBase):
             raise admission.refuse_field("downstream", str(error), "fewer") from None
 
     async def _begin(self, begin: commands.BeginBackfill, context: CallContext) -> int:
-        """Id of the backfill, also if this very request has begun it before."""
+        """Starts a backfill and returns its id. A repeated request returns the original id."""
         key = begin.request
 
         def decide() -> Command | Known:
@@ -119,7 +118,7 @@ class Backfills(ServiceBase):
                 return Known(index)
             if begin.name not in self._replica.state.jobs:
                 return begin  # it was deleted meanwhile, so the command is refused
-            # The ledger may have forgotten meanwhile.
+            # The ledger's floor may have advanced meanwhile.
             floor_ms = self._replica.state.ledger[begin.name].floor_ms
             return (
                 begin if begin.again else replace(begin, from_ms=max(begin.from_ms, floor_ms + 1))
@@ -159,10 +158,10 @@ class Backfills(ServiceBase):
         return job_pb2.CancelBackfillResponse(backfill=self._newest(name, context.caller))
 
     async def _times(self, order: Order) -> list[int]:
-        """The occurrences that an order would run.
+        """The occurrences that a backfill would run.
 
         Raises:
-            RequestError: they are too many for one.
+            RequestError: there are too many for one backfill.
         """
         times, pace = list[int](), self._slices.begin()
         found = candidates(self._replica.state, order, order.from_ms - 1)
@@ -189,7 +188,7 @@ class Backfills(ServiceBase):
 
     def _told(self, id_: int, caller: Caller) -> job_pb2.Backfill:
         change = self._replica.state.wide.get(id_)
-        if change is None:  # it was over so long ago that nothing is known of it
+        if change is None:  # it ended long ago, and its record was evicted
             return job_pb2.Backfill(id=id_)
         state, job = self._replica.state, Order.read(change.subject).job
         unfinished = len(rules.unfinished(state, job)) + len(reruns.downstream_runs(state, id_))

@@ -1,7 +1,7 @@
-"""How jobs begin that are stored together: what is the same for all of a shape is worked out once.
+"""The fast path for creating many jobs, which plans each shape only once.
 
-A shape is a definition without a payload, the same object for all jobs that are defined alike.
-Refuses what has more to say than that: whoever asks creates such jobs one by one.
+A shape is a definition without its payload, shared by all jobs with that definition. Jobs that need
+more than this path can express are left to the caller, which creates them one by one.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from tocsin_node.leader.zones import zones_of
 from tocsin_node.planning import planner
 from tocsin_node.schedule import jitter_ms, needs_anchor
 
-SHAPES_MAX = 10_000  # that are remembered
+SHAPES_MAX = 10_000  # most entries in a cache of shapes
 
 _FOREVER_MS = 2**63
 
 
 class Wanted(NamedTuple):
-    """One job of a call, read.
+    """One validated job of a call.
 
     Attributes:
-        written: its shape as the caller wrote it.
+        written: its shape, serialized as the caller sent it.
     """
 
     name: str
@@ -44,12 +44,12 @@ class Wanted(NamedTuple):
 
 
 class _Timing(NamedTuple):
-    """What is cached for one tuple of schedules.
+    """The cached plan for one tuple of schedules.
 
     Attributes:
-        planned: the schedules with the rules of their zones.
-        rules: the release that each of these zones had its rules from.
-        next_time_ms: of jobs that are created before `until_ms`, at `from_ms` or later.
+        planned: the schedules, pinned to the rules of their zones.
+        rules: the tzdata release of each of these zones.
+        next_time_ms: the first occurrence of a job created in [`from_ms`, `until_ms`).
     """
 
     planned: tuple[Schedule, ...]
@@ -60,9 +60,11 @@ class _Timing(NamedTuple):
 
 
 class Shapes:
-    """Args:
-    state: the present state; a node may come to have another one.
-    resolve: gives a definition the present rules of its zones.
+    """Caches the plans of shapes, and builds `CreateJobs` commands from them.
+
+    Args:
+        state: returns the current state, which a snapshot can replace.
+        resolve: pins a definition to the current rules of its zones.
     """
 
     def __init__(self, state: Callable[[], State], resolve: Callable[[JobSpec], JobSpec]) -> None:
@@ -71,16 +73,16 @@ class Shapes:
         self._known: dict[tuple[Schedule, ...], _Timing] = {}
 
     def planned(self, shape: JobSpec) -> JobSpec:
-        """The shape with the present rules of its zones; it names no calendars."""
+        """Pins a shape that uses no calendars to the current rules of its zones."""
         return replace(shape, schedules=self._resolved(shape).planned)
 
     def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
-        """The command that creates all these jobs; None if it cannot say all there is to say."""
+        """The command that creates all these jobs; None if they need the general path."""
         state = self._state()
         names = [one.name for one in wanted]
         if state.schema < CreateJobs.schema or not state.jobs.keys().isdisjoint(names):
             return None
-        places: dict[int, int] = {}  # of the shapes, in the order in which jobs first have them
+        places: dict[int, int] = {}  # index in `definitions`, by id() of the shape
         found: list[_Timing] = []
         definitions: list[bytes] = []
         numbers: list[int] = []
@@ -119,7 +121,7 @@ class Shapes:
             return kept
         decisions, plan = planner.first(one.name, self.planned(one.shape), now_ms)
         if decisions:
-            return None  # about times that are past
+            return None  # past occurrences must be decided by the general path
         next_ms = plan.next_time_ms
         until_ms = _FOREVER_MS if next_ms is None else next_ms
         if needs_anchor(one.shape.schedules):
@@ -142,5 +144,5 @@ class Shapes:
 
 
 def _once(payloads: list[bytes]) -> list[bytes]:
-    """The payload alone if all are the same."""
+    """Collapses the list to one payload if all are equal."""
     return payloads[:1] if payloads.count(payloads[0]) == len(payloads) else payloads

@@ -1,7 +1,6 @@
-"""Audits and explanations as protos: what was decided of a job's times, and why.
+"""Converts audits and explanations to protos, and splits an audit into pages.
 
-Owns the pages of an audit and their pace. Refuses to compare or to tell anything itself: audit.py
-and explain.py do.
+planning/audit.py and planning/explain.py compute them.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from tocsin_node.planning.explain import Story
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import LOOK_EVERY, Position, Slice
 
-AUDIT_PAGE_OCCURRENCES = 200_000  # nominal times that are compared for one page
+AUDIT_PAGE_OCCURRENCES = 200_000  # most nominal times checked for one page
 AUDIT_PAGE_JOBS = 1_000
 AUDIT_PAGE_FAULTS = 2_000
 _BEGINNING_MS = 0  # before every nominal time
@@ -50,11 +49,11 @@ async def audit_page(
     """Audits jobs until a page is full.
 
     Args:
-        names: of jobs in order, from the position's on, that one included.
-        position: where the page before ended: a time, and the job in which it lies.
+        names: the jobs in order, starting with the one in `position`.
+        position: the time and the job at which the previous page ended.
 
     Returns:
-        The audits, and where the next page goes on; None: nowhere.
+        The audits, and the position of the next page, or None after the last page.
     """
     found: list[job_pb2.JobAudit] = []
     left, faults_left = AUDIT_PAGE_OCCURRENCES, AUDIT_PAGE_FAULTS
@@ -68,7 +67,7 @@ async def audit_page(
         if position is not None and position[1] == name:
             begin_ms = position[0]
         if found and (min(left, faults_left, steps_left) <= 0 or len(found) >= AUDIT_PAGE_JOBS):
-            # From its beginning: an instant before which nothing can have been asked for.
+            # The next page starts with this job, at the beginning of the requested range.
             return found, (_BEGINNING_MS if begin_ms is None else begin_ms, name)
         book = open_book(state, name)
         end_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
@@ -89,7 +88,7 @@ async def audit_page(
 
 
 async def _audited(steps: Iterator[Audit], pace: Slice) -> Audit:
-    found = next(steps)  # it yields the same one all along
+    found = next(steps)  # every step yields the same object, updated in place
     for number, _ in enumerate(steps):
         if number % LOOK_EVERY == 0:
             await pace.look()
@@ -119,7 +118,7 @@ def _audit(name: str, found: Audit) -> job_pb2.JobAudit:
 
 
 def local_time(text: str, field: str, faults: Violations) -> datetime | None:
-    """A time of day on some clock, to the second; None at a fault."""
+    """Parses a local date and time. Adds a violation and returns None if it is invalid."""
     for form in ("%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S"):
         try:
             return datetime.strptime(text, form)  # noqa: DTZ007 -- the job's zone is not known yet

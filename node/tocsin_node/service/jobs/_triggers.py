@@ -1,7 +1,7 @@
-"""The calls of JobService that trigger runs: one, one for later, many, or a stream of them.
+"""The trigger methods of JobService: single, delayed, batched and streamed.
 
-Triggers that are here together are checked, proposed and answered together, each for itself: a
-thousand of them cost one entry of the log and not a thousand turns of everything on the way.
+Triggers that arrive together are validated, proposed and answered as a batch, which saves log
+entries and event loop turns. Each still succeeds or fails on its own.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit, holder
 
-TRIGGERS_MAX = 1_000  # of one call
-PART_TRIGGERS = 250  # proposed together, and of one message of a stream: applying them is one step
-UNANSWERED_MAX = 8  # messages of one stream; while there are so many, no further one is read
+TRIGGERS_MAX = 1_000  # per call
+PART_TRIGGERS = 250  # per proposal or stream message; applying them is one step
+UNANSWERED_MAX = 8  # a stream is not read while this many of its messages are unanswered
 STREAMS_MAX = 1_000
 VARIABLES_MAX = 256  # in the `env` of one trigger
-TRIES_MAX = 3  # of a trigger whose job is edited between the check of its input and its entry
+TRIES_MAX = 3  # a trigger is retried if its job is edited between validation and commit
 AHEAD_MS_MAX = 366 * DAY_MS
 
 log = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ Trigger = (
 
 
 class TriggerRouter(Protocol):
-    """Takes the messages of trigger streams on a sharded cluster."""
+    """Routes the messages of trigger streams on a sharded cluster."""
 
     def applies(self, context: CallContext) -> bool: ...
 
@@ -64,7 +64,7 @@ class Triggers(ServiceBase):
 
     Args:
         queue: where the messages of streams take turns with other calls.
-        proposer: puts triggers into the log; the replica if it is left out.
+        proposer: proposes the triggers; defaults to the replica.
     """
 
     def __init__(
@@ -74,12 +74,12 @@ class Triggers(ServiceBase):
         self.router: TriggerRouter | None = None
         self._queue = queue
         self._proposer = proposer or replica
-        self._streams: set[asyncio.Task[Any]] = set()  # who serves them
+        self._streams: set[asyncio.Task[Any]] = set()  # the tasks that serve streams
         self._stream_limit = NodeLimit(replica, shares.TRIGGER_STREAMS, STREAMS_MAX)
         self._closed = False
 
     def close(self) -> None:
-        """Ends the streams, so that the server can stop; what they have taken in is answered."""
+        """Ends the streams so that the server can stop. Messages already read are answered."""
         self._closed = True
         for stream in self._streams:
             stream.cancel()
@@ -95,7 +95,7 @@ class Triggers(ServiceBase):
     async def TriggerJobLater(  # noqa: N802
         self, request: job_pb2.TriggerJobLaterRequest, context: CallContext
     ) -> job_pb2.TriggerJobLaterResponse:
-        """A method of its own, because an older leader would ignore a new field and run at once."""
+        """A separate RPC, because an older leader would ignore a new field and run at once."""
         (made,) = await self._trigger([request], [request.request_id], [""], context)
         if isinstance(made, RequestError):
             raise made
@@ -135,7 +135,7 @@ class Triggers(ServiceBase):
         fields: Sequence[str],
         context: CallContext,
     ) -> job_pb2.TriggerJobsResponse:
-        """As `_trigger`, told at once: a moment later a run may be gone."""
+        """Calls `_trigger` and converts the results at once, before a run can be evicted."""
         response = job_pb2.TriggerJobsResponse()
         self._tell(response.results, await self._trigger(triggers, request_ids, fields, context))
         return response
@@ -159,7 +159,7 @@ class Triggers(ServiceBase):
             await self._take(request_iterator, context, answers)
         except asyncio.CancelledError:
             if not self._closed:
-                raise  # the caller went
+                raise  # the caller disconnected
             stream.uncancel()
             while answers:
                 await asyncio.wait(answers)
@@ -176,9 +176,9 @@ class Triggers(ServiceBase):
         context: CallContext,
         answers: set[asyncio.Task[None]],
     ) -> None:
-        """Has each message of a stream answered, a few at a time, until there are no more."""
-        turn = asyncio.Lock()  # to write
-        await self._fresh(False, context)  # only a leader goes on
+        """Reads a stream to its end, and answers up to `UNANSWERED_MAX` messages concurrently."""
+        turn = asyncio.Lock()  # serializes writes to the stream
+        await self._fresh(False, context)  # fails unless this node leads
         async for request in requests:
             if not 1 <= len(request.triggers) <= PART_TRIGGERS:
                 count = f"{len(request.triggers)} triggers"
@@ -195,7 +195,7 @@ class Triggers(ServiceBase):
     async def _answer(
         self, request: job_pb2.StreamTriggersRequest, context: CallContext, turn: asyncio.Lock
     ) -> None:
-        """Makes the runs of one message of a stream, and says what became of each."""
+        """Triggers the runs of one stream message, and writes their results."""
         if self.router is not None and self.router.applies(context):
             response = await self.router.trigger(request, context)
         else:
@@ -230,18 +230,18 @@ class Triggers(ServiceBase):
         context: CallContext,
         tries: int = TRIES_MAX,
     ) -> list[Run | RequestError]:
-        """Makes a run for each trigger, or says why there is none.
+        """Returns the new run, or the error, for each trigger.
 
         Args:
-            fields: what stands before the names of each one's fields.
+            fields: for each trigger, the prefix of its field names in errors.
 
         Raises:
-            RaftError: of none of them it is known what became, unless it says that nothing did.
+            RaftError: the outcome of every trigger is unknown, unless the error says otherwise.
         """
         made: list[Run | RequestError | None] = [None] * len(triggers)
         open_: dict[int, commands.TriggerJob] = {}
         if any(each.params or each.args or each.env for each in triggers):
-            await self._fresh(False, context)  # they are checked against the job
+            await self._fresh(False, context)  # input is validated against the current job
         time_slice = TimeSlice(self._replica.clock)
         for at, (trigger, request_id) in enumerate(zip(triggers, request_ids, strict=True)):
             try:
@@ -252,7 +252,7 @@ class Triggers(ServiceBase):
                 await time_slice.pause()
         doubtful = [at for at, each in open_.items() if machine.refusal(self._replica.state, each)]
         if doubtful:
-            # What is refused need not enter the log, if this state is known to be the current one.
+            # After a read barrier, these can be rejected without writing to the log.
             await self._fresh(False, context)
             for at in doubtful:
                 rejected = machine.refusal(self._replica.state, open_[at])
