@@ -76,7 +76,7 @@ limits:
   run_retention: 30d        # how long finished runs are kept
   finished_runs: 1000000    # finished runs kept in total
   fences: 100000            # resources whose highest fencing token is stored
-  # total_outputs: 128MiB   # results and errors; the oldest are dropped (docs/operations/memory.md)
+  # total_outputs: 128MiB   # results and errors; the oldest are dropped (docs/operations/sizing.md)
   # total_payloads: 1GiB
   # total_checkpoints: 128MiB
 

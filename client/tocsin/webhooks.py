@@ -2,7 +2,7 @@
 
 The scheme is Standard Webhooks: HMAC-SHA256 over `{id}.{timestamp}.{body}`. Its libraries for other
 languages can verify these requests too. The ID is the notification's idempotency key, which is the
-same for all attempts. The timestamp is that of the attempt. See docs/guide/notifications.md.
+same for all attempts. The timestamp is that of the attempt. See docs/reference/webhook.md.
 """
 
 from __future__ import annotations

@@ -134,7 +134,7 @@ def test_notifications_page(page, monkeypatch, tmp_path):
     run("tocsin job trigger broken --wait", 10)
     page.finish()
     until(event.exists, "the command")
-    documented = block("guide/notifications.md", '"version": 1')
+    documented = block("reference/webhook.md", '"version": 1')
     assert shape(json.loads(event.read_text())) == shape(json.loads(documented))
 
 

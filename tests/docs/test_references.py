@@ -81,7 +81,9 @@ def test_named_tests_exist():
 
 
 def test_every_guarantee_names_a_test():
-    text, _ = (ROOT / "docs/guarantees.md").read_text().split("## Not guaranteed")
+    page = (ROOT / "docs/guarantees.md").read_text()
+    text, removed = re.subn(r"(?ms)^## Not guaranteed$.*?(?=^## )", "", page)
+    assert removed == 1
     guarantees = re.findall(r"(?m)^(?:\d+\.|-) \*\*.*(?:\n +\S.*)*", text)
     assert len(guarantees) >= 20
     assert [each for each in guarantees if not TEST_COMMENT.search(each)] == []

@@ -111,7 +111,7 @@ def check_from_outside(operator, runs):
     network.copy(operator.host.home / "prod/admin.cred", "outside.example:admin.cred")
     outside.env["TOCSIN_CREDENTIALS"] = "admin.cred"
     (outside.home / "hosts").write_text(f"{balancer.address} lb.example\n")
-    documented = block("operations/failover.md", "TOCSIN_WEB_URLS")
+    documented = block("operations/network.md", "TOCSIN_WEB_URLS")
     for number, host in enumerate(nodes, 1):
         documented = documented.replace(f"localhost:7{number}0", f"{host.address}:710")
     commands = [line for line in documented.splitlines() if line.startswith("tocsin")]

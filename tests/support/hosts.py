@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 PATIENCE_S = 60.0
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-FAILOVER_PAGE = Path(__file__).resolve().parents[2] / "docs/operations/failover.md"
+NETWORK_PAGE = Path(__file__).resolve().parents[2] / "docs/operations/network.md"
 
 # Runs in private mount and UTS namespaces, so the machine's own files and name are not affected.
 _ENTER = """
@@ -100,7 +100,7 @@ class Host:
 
     def start_load_balancer(self, hosts: Iterable[Host] = ()) -> None:
         """Starts HAProxy with the documented configuration, or with three other hosts."""
-        config = FAILOVER_PAGE.read_text().split("```haproxy\n")[1].split("```")[0]
+        config = NETWORK_PAGE.read_text().split("```haproxy\n")[1].split("```")[0]
         for letter, host in zip("abc", hosts, strict=False):
             config = config.replace(f" {letter}.example", f" {host.name}")
         (self.home / "haproxy.cfg").write_text(config)
