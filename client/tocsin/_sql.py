@@ -131,7 +131,7 @@ class Parameters:
         self._values: list[object] = []
 
     def add(self, value: object) -> str:
-        """The place of one more value."""
+        """Adds a value and returns its placeholder."""
         self._values.append(value)
         number = len(self._values)
         return {

@@ -27,7 +27,7 @@ _INDEX = re.compile(r"\[([0-9]{1,9})\]")
 class Fault:
     """An error or warning about one place in a file."""
 
-    path: str  # such as nodes[1].api; empty when the file as a whole is meant
+    path: str  # such as nodes[1].api; empty for the whole file
     message: str
     line: int = field(default=0, compare=False)  # from 1; 0 if unknown
 
@@ -132,7 +132,7 @@ def join(path: str, key: str | int) -> str:
 
 
 def shown(value: object) -> str:
-    """A value as a fault message shows it: short, and quoted where it is text."""
+    """Formats a value for an error message: shortened, and quoted if it is text."""
     if value is None:
         return "nothing"
     if isinstance(value, dict):

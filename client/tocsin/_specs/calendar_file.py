@@ -1,7 +1,6 @@
-"""The file that holds an exclusion calendar, as `tocsin calendar apply -f` reads it.
+"""Reads exclusion calendar files for `tocsin calendar apply -f`.
 
-Owns the form of the file. Whether its dates, times and expressions can be evaluated is for the
-nodes to say.
+This module checks the file's structure. The cluster validates its dates, times and expressions.
 """
 
 from __future__ import annotations
@@ -149,7 +148,7 @@ def _window(item: Tree, path: str, faults: list[Fault]) -> CalendarWindow:
 
 
 def _days(text: str, path: str, faults: list[Fault]) -> list[Weekday]:
-    """The days of `SAT` or `MON-FRI`; a range may go over the end of the week."""
+    """Parses `SAT` or `MON-FRI`. A range may wrap around the end of the week."""
     first, dash, last = (part.strip().upper()[:3] for part in text.partition("-"))
     if first not in _SHORT or (dash and last not in _SHORT):
         faults.append(Fault(path, f"got {shown(text)}, expected days such as SAT or MON-FRI"))

@@ -41,10 +41,10 @@ def validate_all(
     *,
     refused: tuple[type[ApiError], ...] = _INVALID,
 ) -> Iterator[Applied | ApiError]:
-    """What applying each document would do, or why the cluster refuses it. Stores nothing.
+    """Yields what applying each document would do, or the cluster's error. Stores nothing.
 
     Args:
-        names: full names of jobs that are in the files as well.
+        names: full names of the other jobs in the files.
         refused: The errors that are returned for their document. Others are raised.
     """
     names = names | {document.name for document in documents}
@@ -67,10 +67,10 @@ def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
 
 
 def _validated(client: Client, job: Job, names: Set[str]) -> Applied:
-    """What applying a job would do, once the other jobs of the documents are as these say.
+    """Validates a job as if the other jobs in the files were already stored.
 
     Args:
-        names: full names of all jobs of the documents, among which there is no cycle.
+        names: full names of all jobs in the files, which have no dependency cycle.
     """
     try:
         return client.apply_job(job, validate_only=True)

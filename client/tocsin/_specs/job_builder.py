@@ -155,11 +155,11 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
 def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     handler: str = options["handler"]
     payload: bytes = options["payload"] or b""
-    # What is given in base64 is meant to the byte, whatever its handler makes of it.
+    # A base64 payload is stored exactly as given, without validation.
     if not options["content_type"] and "payload_base64" not in options:
         if payload:
             check_json(payload)
-        # A handler of one's own may well be called notify; the stock one is for subscriptions.
+        # A user's own handler may also be called notify. Only subscriptions use the built-in one.
         subscribes = any(value for key, value in options.items() if key.startswith("notify_"))
         if handler != NOTIFY_HANDLER or subscribes:
             check_stock(handler, payload)
@@ -167,7 +167,7 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
 
 
 def _http_payload(options: Mapping[str, Any]) -> bytes:
-    """The request of --url; a fault is told of the option that has it."""
+    """Builds the payload for --url. An error names the option at fault."""
     body: str | None = options["body"]
     method = options["method"] or ("POST" if body is not None else "GET")
     timeout = options["request_timeout"]

@@ -15,7 +15,7 @@ from tocsin.types import Applied, Job
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-TIMES = 5  # next times that are compared
+TIMES = 5  # how many upcoming times are compared
 NEVER = datetime.max.replace(tzinfo=UTC)
 
 
@@ -26,7 +26,7 @@ class Change:
     name: str
     created: bool
     fields: dict[str, tuple[Any, Any]]
-    words: dict[str, tuple[str | None, str | None]]  # by key of a document; None: does not apply
+    words: dict[str, tuple[str | None, str | None]]  # by job file key; None if it does not apply
     times: tuple[tuple[datetime, ...], tuple[datetime, ...]]
 
     def lines(self) -> list[str]:
@@ -60,7 +60,7 @@ def change_of(client: Client, written: Job, applied: Applied) -> Change:
         _times(client, before, is_stored=True),
         _times(client, applied.job, is_stored=before is not None),
     )
-    # Beyond the end of one list the other one says nothing.
+    # Compare only the period that both lists cover.
     end = min(before_end, after_end)
     times = (
         tuple(time for time in before_times if time <= end),
@@ -82,7 +82,7 @@ def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None
         if before.get(key) != after.get(key)
     }
     if not changed and old.payload != new.payload:
-        # Other bytes for the same words, such as JSON with other spaces.
+        # The bytes differ but display the same, such as JSON with different whitespace.
         changed["payload"] = (payload_words(old), payload_words(new))
     return changed
 
@@ -95,10 +95,10 @@ def stored_job(client: Client, name: str) -> Job | None:
 
 
 def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[datetime], datetime]:
-    """The next times at which a job is due, and up to when that is all of them.
+    """A job's next due times, and the time up to which that list is complete.
 
     Args:
-        is_stored: whether there is a job of that name, perhaps with other schedules.
+        is_stored: whether a job of that name exists, perhaps with other schedules.
     """
     if job is None or not job.schedules:
         return [], NEVER

@@ -10,7 +10,7 @@
     after: [billing/import]
     labels: {team: pay}
 
-Nothing is guessed: a value is read by the option of that name, so what is good there is good here.
+Each value is parsed by the command-line option of the same name, so both accept the same text.
 Numbers, true, false and null have their JSON meaning only in `args`, `params`, `http` and
 `kubernetes`, unless quoted. All faults of all documents are found before anything is sent.
 """
@@ -115,7 +115,7 @@ def _schedule_paths(node: Node, path: str) -> Iterator[tuple[str, str]]:
 
 
 class BadDocuments(Exception):
-    """Everything that is wrong in the files."""
+    """All the errors found in a set of job files."""
 
     def __init__(self, faults: list[Fault]) -> None:
         super().__init__("; ".join(str(fault) for fault in faults))
@@ -130,10 +130,10 @@ class BadDocuments(Exception):
 
 @dataclass(frozen=True)
 class Documents:
-    """What could be read, and what is wrong with the rest.
+    """The valid documents of some job files, and the errors in the rest.
 
     Attributes:
-        names: full names of all jobs, also of those that are not among `good`.
+        names: full names of all jobs, including the invalid ones.
     """
 
     good: list[Document]
@@ -143,7 +143,7 @@ class Documents:
 
 
 def read_documents(texts: Mapping[str, str]) -> list[Document]:
-    """The jobs of some files, by name of the file.
+    """Reads the jobs in `texts`, which maps file names to contents.
 
     Raises:
         BadDocuments: with every fault of every document.
@@ -197,13 +197,13 @@ def read_what_is_good(
 
 
 def _name_in(node: Node) -> str:
-    """The name of the job of a document in which something is wrong; empty if that is."""
+    """The job name in an invalid document, or empty if it is missing or not text."""
     name = node.find("job")[1].value
     return name if isinstance(name, str) else ""
 
 
 def layers(documents: Sequence[Document]) -> list[list[Document]]:
-    """The documents so that each stands in a later list than those that its job comes after."""
+    """Sorts documents topologically: each is in a later list than the jobs it depends on."""
     found, circular = _layered(documents)
     assert not circular, "documents are read without cycles"
     return found
@@ -235,7 +235,7 @@ def full_needs(job: Job) -> tuple[Need, ...]:
 
 
 def _layered(documents: Sequence[Document]) -> tuple[list[list[Document]], dict[str, Document]]:
-    """Layers in order, and by name what is in no layer, as it comes after itself or after such."""
+    """The dependency layers, and by name the documents that are in or depend on a cycle."""
     waiting = {document.name: document for document in documents}
     missing = {
         name: {other for other in comes_after(document.job) if other in waiting}
@@ -260,7 +260,7 @@ def _layered(documents: Sequence[Document]) -> tuple[list[list[Document]], dict[
 
 
 def _cycles(circular: Mapping[str, Document]) -> Iterator[Fault]:
-    """A fault for each cycle that is met by going back from one of these jobs to the next."""
+    """Yields a fault for each cycle found by following these jobs' dependencies."""
     seen: set[str] = set()
     for start in circular:
         path: list[str] = []
@@ -341,7 +341,7 @@ def job_from(parsed: Parsed, folder: str = "", default_cwd: str = "") -> Job | N
 
 
 def _schedules(value: Any, reader: _Reader) -> list[Any]:
-    """What `schedules` lists; each item has a cron, an every or an at, and a zone of its own."""
+    """Parses `schedules`. Each item has one of cron, every or at, and its own time zone."""
     if value is None:
         return []
     if not isinstance(value, list):
@@ -415,7 +415,7 @@ class _Reader:
     def options(
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
     ) -> dict[str, Any]:
-        """Each option with its value, or with what leaving it out means."""
+        """Parses the value of each option. An omitted option gets its `unset` value."""
         known = {field.key: field for field in fields}
         options = {field.key: field.unset for field in fields}
         for key, field in known.items():
@@ -459,7 +459,7 @@ def _parsed(field: Field, value: Any) -> Any:
 
 
 def _json_of(node: Node, key: str, reader: _Reader) -> Any:
-    """The value of a key as JSON has it."""
+    """The value of a key as JSON data, with unquoted numbers and booleans converted."""
     try:
         return _json_value(node.find(key)[1], key, reader)
     except ValueError as error:
@@ -492,7 +492,7 @@ def _json_value(node: Node, path: str, reader: _Reader) -> Any:
 
 
 def _with_keys(error: Exception | str) -> str:
-    """What is wrong, with the keys of documents where the command line has options."""
+    """An error message with command-line flags replaced by job file keys."""
     message = str(error)
     for field in FIELDS:
         message = re.sub(rf"{field.flag}(?![\w-])", field.key, message)

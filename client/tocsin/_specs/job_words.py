@@ -1,6 +1,6 @@
-"""A definition in the keys and values of a document: for `tocsin job diff`, and `job export`.
+"""Converts a job to the keys and values of a job file, for `tocsin job diff` and `job export`.
 
-The opposite direction of `job_documents`.
+This is the inverse of `job_documents`.
 """
 
 from __future__ import annotations
@@ -32,22 +32,22 @@ _UNSET: tuple[object, ...] = (None, "", [], {})
 
 
 def words_of(job: Job) -> dict[str, str]:
-    """Each key of a document with what a definition says there, `-` for nothing.
+    """The display text for each job file key, with `-` for an unset one.
 
-    Of the keys that say what to run, only those that a document of this definition would have.
+    Of the keys that describe what to run, only those that apply to this job are included.
     """
     values = {"schedules": None, "after": None, **_work(job), **_attributes(job)}  # in this order
     return {key: _text(value) for key, value in values.items()}
 
 
 def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
-    """A definition as a document that means exactly it, for YAML.
+    """Converts a job to a document that reads back as exactly the same definition.
 
     Args:
-        defaults: what the cluster makes of a job that says nothing: that is left out.
+        defaults: a job with the cluster's defaults. Values that equal them are omitted.
 
     Raises:
-        ValueError: no document can say it; the message says what.
+        ValueError: no document can express the job; the message says why.
     """
     usual = _attributes(defaults) if defaults is not None else {}
     written = {
@@ -77,14 +77,14 @@ def dumped(document: Mapping[str, Any]) -> str:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes out what is there twice: documents have no aliases."""
+    """Writes repeated values in full, because job files do not allow aliases."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True
 
 
 def _represented(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    """Text in lines where it has several; quoted where documents would read a number for it."""
+    """Writes multi-line text as a block, and quotes text that looks like a number."""
     style = "|" if "\n" in text.strip() else "'" if _NUMBER.fullmatch(text) else None
     if re.search("[\x85\u2028\u2029]", text):
         style = '"'  # YAML reads these as line breaks unless they are escaped.
@@ -96,7 +96,7 @@ _Dumper.add_representer(str, _represented)
 
 
 def _ways_to_say(job: Job) -> list[dict[str, Any]]:
-    """How a document may say what is run, the most readable first; not all mean the same bytes."""
+    """The ways to write the handler and payload, most readable first. Some are lossy."""
     ways = []
     work = dict(_work(job))
     for key in ("args", "http", "kubernetes"):
@@ -112,7 +112,7 @@ def _ways_to_say(job: Job) -> list[dict[str, Any]]:
 
 
 def _reduced(request: Any) -> Any:
-    """An HTTP request without what it would be anyhow."""
+    """An HTTP request without the fields that have their default values."""
     if not isinstance(request, dict):
         return request
     usual = json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())
@@ -141,12 +141,12 @@ def input_words(handler: str, payload: bytes) -> dict[str, str]:
 
 
 def _work(job: Job) -> Mapping[str, Any]:
-    """What is run, by the keys with which a document would say it."""
+    """The handler and payload as job file keys."""
     if job.handler == SHELL_HANDLER:
         try:
             shell = ShellPayload.from_json_bytes(job.payload)
         except ShellPayloadError:
-            shell = None  # not one of ours, so shown as it is
+            shell = None  # not a valid shell payload, so show it unparsed
         if shell is not None and shell.stdin is None:
             said = {
                 "command": shell.command,

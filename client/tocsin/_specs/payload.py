@@ -20,10 +20,10 @@ _TOO_DEEP = f"is nested too deeply; the limit is {DEPTH_MAX} levels"
 
 
 def check_stock(handler: str, payload: bytes) -> None:
-    """Looks at a payload that a stock worker would be given, as it will.
+    """Validates a payload for a built-in handler as its worker would.
 
     Raises:
-        SpecError: it has a part that there is none of, lacks one, or one is not good.
+        SpecError: a field is unknown, missing or invalid.
     """
     try:
         if handler == HTTP_HANDLER:
@@ -39,10 +39,10 @@ def check_stock(handler: str, payload: bytes) -> None:
 
 
 def check_json(payload: bytes, *, option: str = "--payload") -> bytes:
-    """The payload as it came, if it is a JSON object.
+    """Returns the payload unchanged if it is a JSON object.
 
     Raises:
-        SpecError: it is not; handlers get its members as arguments, and could not read it.
+        SpecError: it is not, so a handler could not take it as keyword arguments.
     """
     read = _read_json(payload, option, "quote it for your shell, or give --content-type")
     if not isinstance(read, dict):
@@ -54,10 +54,10 @@ def check_json(payload: bytes, *, option: str = "--payload") -> bytes:
 
 
 def check_own(job: Job, payload: bytes) -> None:
-    """Looks at a payload that one run of a job is to get in place of the job's.
+    """Validates a payload that replaces a job's payload for one run.
 
     Raises:
-        SpecError: the job's handler reads JSON or is a stock one, and could not use it.
+        SpecError: the job's handler needs JSON or is built in, and could not use the payload.
     """
     if job.content_type == "application/json":
         _read_json(
@@ -87,10 +87,10 @@ def check_params(job: Job) -> None:
 
 
 def _read_json(payload: bytes, option: str, advice: str) -> object:
-    twice: list[str] = []  # names that an object has more than once
+    twice: list[str] = []  # duplicate keys
 
     def members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        """Python keeps the last of two members with one name, and says nothing of the first."""
+        """Records duplicate keys, of which `json` would silently keep the last."""
         found: dict[str, Any] = {}
         for name, value in pairs:
             if name in found:
@@ -124,5 +124,5 @@ def _check_depth(value: object) -> None:
 
 
 def _no_constant(name: str) -> Never:
-    """Python reads NaN and Infinity as numbers; no other language does."""
+    """Rejects NaN and Infinity, which Python accepts but JSON does not allow."""
     raise ValueError(f"{name} is not a JSON number")

@@ -82,15 +82,15 @@ def iso_clock(text: str) -> str:
 
 
 def in_zone(value: datetime, zone: str | None, *, option: str) -> datetime:
-    """The instant that was meant, in UTC.
+    """Converts a parsed time to UTC, reading it in `zone` if it has no offset.
 
     Args:
-        value: as `parse_instant` read it, perhaps without a zone.
-        zone: IANA key to read such a time in; None: the command names none.
-        option: what to name in the error.
+        value: the result of `parse_instant`, which may be naive.
+        zone: an IANA time zone name, or None if the command has none.
+        option: the option to name in an error.
 
     Raises:
-        SpecError: it has no zone and none is named, or the zone is not known.
+        SpecError: the time is naive, and the zone is missing or unknown.
     """
     if value.tzinfo is None and zone is None:
         raise SpecError(
@@ -143,7 +143,7 @@ def shown_duration(value: timedelta | None) -> str:
 
 
 def shown_elapsed(value: timedelta | None) -> str:
-    """A measured length of time, in three figures or so: `0.42s`, `12.3s`, `5m02s`; None is `-`."""
+    """Formats a measured time to about three digits: `0.42s`, `12.3s`, `5m02s`. None is `-`."""
     if value is None:
         return "-"
     seconds = value.total_seconds()
@@ -155,18 +155,18 @@ def shown_elapsed(value: timedelta | None) -> str:
 
 
 class _Shown:
-    """How this process shows instants."""
+    """The process-wide setting for displaying instants."""
 
     local = False
 
 
 def show_local(local: bool) -> None:
-    """From now on instants are shown in this machine's zone, with its offset; or in UTC."""
+    """Chooses whether instants are shown in this machine's time zone or in UTC."""
     _Shown.local = local
 
 
 def shown_instant(value: datetime | None, *, milliseconds: bool = False) -> str:
-    """In UTC or the machine's zone, to the second or the millisecond; None is `-`."""
+    """Formats an instant in UTC or the machine's zone. None is `-`."""
     if value is None:
         return "-"
     shown = value.astimezone() if _Shown.local else value.astimezone(UTC)

@@ -6,7 +6,7 @@ from tocsin._input.tree import Fault, Tree, shown
 
 
 def as_list(value: Tree, path: str, faults: list[Fault]) -> list[Tree]:
-    """A list; one value alone stands for a list of it."""
+    """Reads a list. A single value counts as a list of one item."""
     if value is None:
         return []
     if isinstance(value, dict):

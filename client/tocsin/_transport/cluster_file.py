@@ -1,8 +1,8 @@
 """Where a client finds its cluster: from cluster.yaml, or from a list of API addresses.
 
 A client reads only nodes[].id, nodes[].api, cluster_id and the auth key, so an old client keeps
-working with a newer file, and the client install needs no validation library. Whether the rest of
-the file is right is for the node to say (tocsin_node.config). No address is contacted here.
+working with a newer file, and the client install needs no validation library. The node validates
+the rest of the file (tocsin_node.config). No address is contacted here.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _YAML_SUFFIXES = (".yaml", ".yml")
 
 
 class ClusterFileError(ConfigError):
-    """The cluster could not be found in what was given; repeating cannot help.
+    """The cluster file or address list is unusable.
 
     Attributes:
         source: the path or the list of addresses as it was given.
@@ -38,12 +38,12 @@ class ClusterFileError(ConfigError):
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """What a client knows of a cluster before it has spoken to it.
+    """What a client knows about a cluster before it connects.
 
     Attributes:
         cluster_id: the id that nodes must answer with; None when only addresses were given.
         api: API addresses ("host:port") by node id, in the order of the file. When only addresses
-            were given the ids are not known yet, and each address stands for its own id.
+            were given the ids are not known yet, and each address serves as its own id.
         secured: whether the file has `auth:`; None when only addresses were given.
     """
 

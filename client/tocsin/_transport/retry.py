@@ -1,7 +1,7 @@
-"""Which calls repeat, where, after how long, and what is said when time runs out.
+"""The retry policy: which calls are retried, where and when, and the error after a timeout.
 
-Pure: knows no transport and no clock. Every change carries a request id that stays the same over
-its tries, so a try whose outcome is unknown may be repeated; the cluster does it once.
+This module uses no transport and no clock. Every write keeps one request ID across its tries, so a
+try with an unknown outcome can be repeated and the cluster applies the write once.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tocsin.errors import (
 TRY_TIMEOUT = 3.0  # seconds before a call tries another node, unless this one is a live leader
 BACKOFF_MIN = 0.05  # seconds
 BACKOFF_MAX = 1.0  # seconds
-REDIALS_MAX = 3  # "not leader" answers followed at once, without a pause
+REDIALS_MAX = 3  # "not leader" redirects that are followed without a pause
 
 _LEADERLESS = frozenset({"NOT_LEADER", "NO_LEADER", "LEADER_NOT_READY"})
 _MISDIRECTED = frozenset({"WRONG_SHARD", "NAMESPACE_MOVING"})  # no fault of the node
@@ -38,8 +38,8 @@ _REPEATABLE_REASONS = _LEADERLESS | {
     "AUTH_NOT_CONFIGURED",
     "SHARD_UNAVAILABLE",
 }
-# Without a reason the answer is the transport's: it broke, which gRPC calls anything, or the try's
-# own time was up.
+# A failure without a reason comes from gRPC: the connection broke, which it reports under several
+# codes, or the try timed out.
 _TORN = frozenset({"INTERNAL", "UNKNOWN"})
 _REPEATABLE_CODES = _TORN | {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"}
 # How gRPC's releases word a try that did not leave this machine.
@@ -49,7 +49,7 @@ _NEVER_SENT = ("failed to connect", *_UNRESOLVED)
 
 @dataclass(frozen=True)
 class Failure:
-    """One failed try, as the transport or the node told it.
+    """One failed try, as reported by gRPC or the node.
 
     Attributes:
         code: name of the gRPC status code.
@@ -72,7 +72,7 @@ class Failure:
     @property
     def may_have_taken_effect(self) -> bool:
         if self.reason:
-            return self.reason in ("OUTCOME_UNKNOWN", "INTERNAL")  # a bug may show afterwards
+            return self.reason in ("OUTCOME_UNKNOWN", "INTERNAL")  # INTERNAL can follow a commit
         if self.code == "UNIMPLEMENTED":
             return False
         return not (self.code == "UNAVAILABLE" and self.message.startswith(_NEVER_SENT))
@@ -89,7 +89,7 @@ class Failure:
         )
 
     def summary(self) -> str:
-        """In a few words, for a list of what was tried."""
+        """A short description, for the list of tries in an error message."""
         if self.reason:
             return f"{self.reason}: {self.message}" if self.message else self.reason
         if self.code == "DEADLINE_EXCEEDED" and not self.superseded:
@@ -103,7 +103,7 @@ class Failure:
 
 @dataclass(frozen=True)
 class Again:
-    """Repeat after `pause` seconds; `elsewhere`: at another node than the one that failed."""
+    """A decision to retry after `pause` seconds, on a different node if `elsewhere` is set."""
 
     pause: float
     elsewhere: bool
@@ -119,7 +119,7 @@ class Retry:
         self._backoffs = 0
 
     def next(self, failure: Failure) -> Again | None:
-        """What to do after this failure; None: raise it, repeating cannot help."""
+        """Decides how to retry after a failure. None means that the failure is final."""
         self.failures.append(failure)
         if failure.superseded:
             return Again(0.0, elsewhere=False)
@@ -136,20 +136,20 @@ class Retry:
         return Again(max(self._backoff(), failure.retry_after or 0.0), elsewhere=True)
 
     def succeeded(self) -> None:
-        """A stream delivered something: the next failure is the first of a new series."""
+        """Resets the back-off, after a stream has delivered a message."""
         self.failures.clear()
         self._redials = 0
         self._backoffs = 0
 
     def _backoff(self) -> float:
-        """Doubles from the shortest pause to the longest; jittered by half."""
+        """Exponential back-off, with jitter between half and all of the current limit."""
         limit = min(BACKOFF_MAX, BACKOFF_MIN * 2.0**self._backoffs)
         self._backoffs = min(self._backoffs + 1, 16)
         return max(BACKOFF_MIN, self._uniform(limit / 2, limit))
 
 
 def new_request_id() -> str:
-    """An id for one change: 22 characters of `[A-Za-z0-9_-]`, 128 random bits."""
+    """A request ID for one write: 22 characters of `[A-Za-z0-9_-]`, 128 random bits."""
     return secrets.token_urlsafe(16)
 
 
@@ -205,7 +205,7 @@ def _without_cut_try(failures: Sequence[Failure]) -> Sequence[Failure]:
 
 
 def may_have_taken_effect(failures: Sequence[Failure], request_id: str | None) -> bool:
-    """Whether a change may have been done in one of these tries."""
+    """Whether one of these failed tries may have applied the write."""
     return request_id is not None and any(each.may_have_taken_effect for each in failures)
 
 
@@ -213,7 +213,7 @@ def _kind_and_hint(
     failures: Sequence[Failure], last: Sequence[Failure], *, uncertain: bool
 ) -> tuple[type[ApiError], str]:
     if failures and failures[-1].reason == "OVERLOADED":
-        # The last try wrote nothing; one before it may have.
+        # The last try wrote nothing, but an earlier one may have.
         kind: type[ApiError] = OutcomeUnknown if uncertain else Overloaded
         return kind, "the cluster is overloaded; retry later"
     if uncertain and any(failure.reason == "OUTCOME_UNKNOWN" for failure in failures):

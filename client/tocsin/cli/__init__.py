@@ -1,7 +1,7 @@
 """The `tocsin` command: one module per noun, loaded when its noun is used.
 
-This module owns the list of commands and how every failure ends: one `error:` line, perhaps a
-`hint:` line, both on stderr, and an exit code; never a traceback. It talks to no cluster itself.
+This module lists the commands and reports their failures: one `error:` line and perhaps a `hint:`
+line on stderr, and an exit code, but no traceback.
 """
 
 from __future__ import annotations
@@ -132,12 +132,12 @@ def cli() -> None:
 
 
 def main() -> None:
-    """What the `tocsin` script calls; ends the process."""
+    """The entry point of the `tocsin` script. Exits the process."""
     cli.main()
 
 
 def _report(error: Exception) -> int:
-    """Says on stderr what went wrong and, if known, what to do; returns the exit code."""
+    """Prints an error and its hint on stderr, and returns the exit code."""
     # Older releases of click print this help themselves, and raise nothing.
     if type(error).__name__ == "NoArgsIsHelpError":
         click.echo(str(error), err=True)
@@ -147,7 +147,7 @@ def _report(error: Exception) -> int:
     if hint:
         click.echo(f"hint: {hint}", err=True)
     if os.environ.get("TOCSIN_DEBUG"):
-        import traceback  # noqa: PLC0415 - only somebody who debugs pays for it
+        import traceback  # noqa: PLC0415 - keeps start-up quick
 
         traceback.print_exception(error)
     return code
@@ -161,7 +161,7 @@ def _explained(error: Exception) -> tuple[str, str, int]:
         return error.format_message().rstrip("."), f"{where} --help shows the usage", 2
     if isinstance(error, click.ClickException):
         return error.format_message(), "", error.exit_code
-    # Late, because importing the client costs what `tocsin --help` need not pay.
+    # Imported here, because loading the client would slow `tocsin --help`.
     from tocsin.cli._failures import explained  # noqa: PLC0415
 
     return explained(error)

@@ -1,7 +1,7 @@
-"""Names that a shell offers while a command is typed: asked of the cluster, soon or not at all.
+"""Shell completion of job, run and other names, which are fetched from the cluster.
 
-Any node may answer, from a state that lags. If none does within a second, or anything else goes
-wrong, nothing is offered and nothing is said: the line is somebody's who is about to type on.
+Any node may answer, from stale state. After a second, or on any error, completion offers nothing
+and prints nothing, so that it does not disturb the user's typing.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ def _completer(ask: _Ask) -> Completer:
 
 
 def _given(ctx: click.Context, param: click.Parameter) -> set[Any]:
-    """What is on the line already, for parameters that take several."""
+    """The values already typed for a parameter that takes several."""
     value = ctx.params.get(param.name or "")
     return set(value) if isinstance(value, tuple) else set()
 
 
 def _jobs(client: Client, incomplete: str) -> Iterator[str]:
-    """In full; those of the namespace `default` also without it."""
+    """Full job names, and short names for jobs in the namespace `default`."""
     namespace, slash, _ = incomplete.partition("/")
     if slash:
         yield from (job.name for job in client.list_jobs(namespace, stale_ok=True))
@@ -70,7 +70,7 @@ def _namespaces(client: Client, incomplete: str) -> Iterator[str]:
 
 
 def _runs(client: Client, incomplete: str) -> Iterator[str]:
-    """Newest first."""
+    """Run names, newest first."""
     job, slash, _ = incomplete.rpartition("/")
     parent = job if slash and "/" in job else ""
     yield from (run.name for run in client.list_runs(parent, stale_ok=True))
@@ -86,7 +86,7 @@ def _queues(client: Client, incomplete: str) -> Iterator[str]:
 
 
 def _limited_namespaces(client: Client, incomplete: str) -> Iterator[str]:
-    """As `tocsin namespace` takes them, without the slash."""
+    """Namespace names as `tocsin namespace` takes them, without the slash."""
     yield from (each.name for each in client.list_queues(QueueKind.NAMESPACE, stale_ok=True))
 
 
@@ -103,7 +103,7 @@ def _workers(client: Client, incomplete: str) -> Iterator[str]:
 
 
 def _handlers(client: Client, incomplete: str) -> Iterator[str]:
-    """Those that workers offer now."""
+    """The handlers that connected workers offer."""
     yield from (handler for worker in client.list_workers() for handler in worker.handlers)
 
 

@@ -1,4 +1,4 @@
-"""Which exit code, which sentence and which hint each failure of the client library gets."""
+"""Maps each exception of the client library to a message, a hint and an exit code."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _EXIT_CODES: tuple[tuple[type[Exception], int], ...] = (
 )
 
 _HINTS: tuple[tuple[type[Exception], str], ...] = (
-    (ClusterFileError, ""),  # says itself what to do
+    (ClusterFileError, ""),  # its message includes the fix
     (errors.ConfigError, "pass -c cluster.yaml, -e HOST:PORT,... or --credentials FILE"),
     (errors.AlreadyExists, "--update changes an existing job"),
     (errors.Conflict, "it was changed concurrently: check its current state, then retry"),
@@ -44,7 +44,7 @@ _HINTS: tuple[tuple[type[Exception], str], ...] = (
     (errors.Overloaded, "nothing was written: retry later"),
 )
 
-# What the command line offers against a refusal, by the node's reason.
+# Command-line hints, by the error reason that the node returned.
 _HINTS_BY_REASON = {
     "ISSUER_UNAVAILABLE": "retry later, or ask an admin: tocsin doctor checks each provider",
     "JOB_HAS_ACTIVE_RUNS": "--cancel-running cancels them and deletes the job",
@@ -59,13 +59,13 @@ _FULL_LIMIT_HINT = (
 
 
 def explained(error: Exception) -> tuple[str, str, int]:
-    """The sentence, the hint (perhaps empty) and the exit code for a failure."""
+    """The message, the hint (perhaps empty) and the exit code for a failure."""
     if isinstance(error, errors.ApiError):
         message = error.message or error.reason or type(error).__name__
         if error.field and error.field not in message:
             message = f"{error.field}: {message}"
         if isinstance(error, errors.AlreadyExists):
-            message = message.partition("; ")[0]  # the rest says what the hint says, to programs
+            message = message.partition("; ")[0]  # the rest is a hint for API callers
         hint = _HINTS_BY_REASON.get(error.reason) or error.hint or _first(_HINTS, error, "")
         if error.hint and error.hint.startswith("did you mean"):
             hint = error.hint
@@ -77,7 +77,7 @@ def explained(error: Exception) -> tuple[str, str, int]:
     if isinstance(error, OSError) and error.strerror:
         named = f"{error.filename}: " if error.filename else ""
         return f"{named}{error.strerror}", "", 1
-    # Not expected, so a bug: short all the same, with the way to the rest.
+    # Any other exception is a bug. Keep the message short, and say how to get the traceback.
     hint = (
         ""
         if os.environ.get("TOCSIN_DEBUG")

@@ -1,4 +1,4 @@
-"""Files that commands read: one that is missing or unreadable is wrong usage, said in one way."""
+"""Input files of commands. A missing or unreadable file is a usage error."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def warn(warnings: Iterable[object]) -> None:
 
 
 class BadInput(click.ClickException):
-    """What a file holds cannot be used; the file is named in the message."""
+    """A file's content is invalid. The message names the file."""
 
     exit_code = 2
 
 
 class _ReadableFile(ParamType):
-    """The path of a file that can be opened now; what it holds is read later."""
+    """The path of a file that can be opened. Its content is read later."""
 
     name = "file"
 

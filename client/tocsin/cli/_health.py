@@ -16,7 +16,7 @@ from tocsin.types import ClusterStatus, Member, NodeRole, Restored
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# A node that takes longer to say how it is counts as not reachable.
+# A node that takes longer to return its status counts as unreachable.
 NODE_TIMEOUT_S = 3.0
 
 # How often to connect to an address that may be a load balancer, to reach a particular node.
@@ -53,7 +53,7 @@ class Node:
 
     @property
     def role(self) -> NodeRole:
-        """As it sees itself."""
+        """The role that the node itself reports."""
         if self.status is None:
             return NodeRole.UNKNOWN
         own = [member.role for member in self.status.members if member.id == self.status.node_id]
@@ -197,7 +197,7 @@ def ask_nodes(settings: Settings) -> list[Node]:
     with quick.client() as client:
         addresses: Mapping[str, str] = client.nodes
         if all(node_id == address for node_id, address in addresses.items()):
-            # Only addresses are known, perhaps of one node only; it knows the others.
+            # Only addresses are known, perhaps just one. Get the member list from a node.
             members = client.cluster_status().members
             return _ask_indirectly(quick, list(addresses), _ask_members(quick, members, []))
         nodes = _ask(client, addresses, by_address=False)

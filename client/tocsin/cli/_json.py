@@ -1,9 +1,8 @@
-"""What `-o json` prints: the JSON mapping of the API's own messages.
+"""The output of `-o json`: the protobuf JSON mapping of the API's messages.
 
-So field names, 64-bit integers as strings, times and enum names are those that any other client of
-the API sees. Values are filled into their message by field name. One thing differs: bytes that are
-UTF-8, as payloads and results are, are printed as that text; others in base64, as nameBase64. So
-which of the two is there says how to get the very same bytes back.
+Field names, times, enum names and 64-bit integers (as strings) are therefore what any other API
+client sees. Values are copied into their message by field name. Only bytes differ: valid UTF-8 is
+printed as text, and anything else in base64 under `<name>Base64`, so both are lossless.
 """
 
 from __future__ import annotations
@@ -95,7 +94,7 @@ MESSAGES: dict[type[object], type[Message]] = {
 
 # The fields of a job that have another form in Python than in its message.
 _CONVERTED = frozenset({"needs", "parts", "each_host"})
-# The field of the oneof that each kind of schedule fills, and where its value is.
+# For each kind of schedule, its field in the oneof and the attribute that holds its value.
 _KINDS = {Cron: ("cron", "expr"), Every: ("every", "interval"), At: ("at", "time")}
 
 
@@ -113,7 +112,7 @@ def as_json(value: object) -> dict[str, Any]:
 
 
 def instant_json(value: datetime) -> str:
-    """An instant that is in no message of the API, written as those in them are."""
+    """Formats an instant as the protobuf JSON mapping does, for values outside a message."""
     return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 

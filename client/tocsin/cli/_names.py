@@ -1,8 +1,7 @@
-"""What a name on the command line stands for, and whether there is such a thing.
+"""Resolves job, run and namespace names on the command line, and checks that they exist.
 
-One rule wherever a job is meant: a bare name is a job of the namespace `default`, and a namespace
-is written with a slash at its end. What does not exist is an error, since an empty answer would
-look like good news.
+A bare name is a job in the namespace `default`, and a namespace ends in a slash. A name that does
+not exist is an error, because an empty result would look like good news.
 """
 
 from __future__ import annotations
@@ -68,15 +67,15 @@ def refuse_parent(run: Run) -> Run:
 
 
 def is_job(name: str) -> bool:
-    """Whether a name that should be a run's is that of a job of `default`.
+    """Whether a name given in place of a run name is that of a job in `default`.
 
     Raises:
-        click.UsageError: it is empty, as a variable of the shell may be.
+        click.UsageError: the name is empty, as with an unset shell variable.
     """
     if not name:
         raise click.UsageError("the run name is empty")
     part = name.removeprefix("default/")
-    # A job may be called `default` itself, and then this is how its runs begin.
+    # `default/X` is a run of a job called `default` if X looks like a run ID.
     return "/" not in part and (part == name or not _RUN_PART.fullmatch(part))
 
 
@@ -88,7 +87,7 @@ def parent_of(name: str) -> str:
 
 
 def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
-    """Asks for the job or the namespace that `parent` names; a deleted job counts by its runs.
+    """Checks that the job or namespace `parent` exists. A deleted job with runs counts.
 
     Raises:
         NotFound: there is no such job, or the namespace has neither jobs nor runs.

@@ -1,4 +1,4 @@
-"""Says how to install the server to those who have only the client."""
+"""Checks whether the `node` extra is installed, and explains how to install it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import importlib.util
 
 import click
 
-# The server's own code is in every installation; what it stands on comes with the extra.
+# Every installation has the server's code. Its dependencies come with the extra.
 _MODULES = (
     "tocsin_node",
     "croniter",
@@ -30,10 +30,6 @@ def has_node() -> bool:
 
 
 def need_node(command: str) -> None:
-    """Refuses to go on where the server is not installed.
-
-    Raises:
-        click.ClickException: a module of the `node` extra is missing; says what to install.
-    """
+    """Fails with installation instructions unless the `node` extra is installed."""
     if not has_node():
         raise click.ClickException(f"{command} needs the server, which is not installed: {INSTALL}")

@@ -1,4 +1,4 @@
-"""Numbers with bounds on the command line, called what they are in help and errors."""
+"""Bounded number types with plain names in help and error messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import click
 
 
 class Whole(click.IntRange):
-    """A whole number; click says `'five' is not a valid integer range` of its own."""
+    """A bounded integer. Its name avoids click's `'five' is not a valid integer range`."""
 
     name = "integer"
 

@@ -1,4 +1,4 @@
-"""Options that every command takes, before or after its name, and the client they lead to."""
+"""The options that every command takes, before or after its name, and the client they configure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TIMEOUT_S = 10.0
 
 @dataclass
 class Settings:
-    """What the global options say; a later option, such as one after the subcommand, wins.
+    """The values of the global options. A later option, such as one after the subcommand, wins.
 
     Attributes:
         endpoints: `host:port,...`; None: not given.
@@ -37,7 +37,7 @@ class Settings:
         credentials: path of a credential file; None: not given.
         output: one of FORMATS.
         timeout_s: how long one call may take.
-        open_client: makes the client; tests put their own here.
+        open_client: makes the client; tests replace it.
     """
 
     endpoints: str | None = None
@@ -51,11 +51,11 @@ class Settings:
         """The client to use, as a context manager.
 
         Raises:
-            tocsin.ConfigError: no cluster can be found in what was given.
+            tocsin.ConfigError: the options lead to no cluster.
         """
         if self.open_client is not None:
             return self.open_client(self)
-        # Late: neither help nor `up` needs grpc.
+        # Imported here, because neither help nor `up` needs gRPC.
         from tocsin.client import Client  # noqa: PLC0415
 
         return Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
@@ -72,7 +72,7 @@ class Settings:
 
     @property
     def target(self) -> str | None:
-        """What was given to find the cluster by; None: where the client library always looks."""
+        """The cluster file or endpoints given. None selects the client library's defaults."""
         return str(self.config) if self.config else self.endpoints
 
     @property
@@ -90,7 +90,7 @@ def global_options(function: Function) -> Function:
 
 
 def cluster_options(function: Function) -> Function:
-    """The same without --timeout, for commands where it means something else."""
+    """`global_options` without --timeout, for commands that define their own."""
     return config_option(endpoint_option(output_option(zone_option(function))))
 
 
@@ -226,7 +226,7 @@ def labels_callback(
 
 
 def remember_config(ctx: click.Context, parameter: click.Parameter, value: Path | None) -> None:
-    """Takes in which cluster file is meant, for every level."""
+    """Stores --config in the settings that the command and its parents share."""
     if value is not None:
         settings = ctx.ensure_object(Settings)
         settings.config, settings.endpoints = value, None
@@ -246,14 +246,14 @@ def _remember_credentials(
 
 
 def _remember_output(ctx: click.Context, parameter: click.Parameter, value: str | None) -> None:
-    # Runs on every level, and so makes the object that all levels share on the first.
+    # The root command runs this first, and so creates the settings that subcommands share.
     settings = ctx.ensure_object(Settings)
     if value is not None:
         settings.output = value
 
 
 def _remember_zone(ctx: click.Context, parameter: click.Parameter, value: bool | None) -> None:
-    # The outermost level runs first, and once: what was said before is forgotten there.
+    # The root command resets the setting, which an earlier invocation may have changed.
     if value is not None or ctx.parent is None:
         show_local(value is False)
 

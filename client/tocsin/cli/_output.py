@@ -1,8 +1,7 @@
-"""Prints data on stdout, as a table, JSON, YAML or names; everything else goes to stderr.
+"""Prints data on stdout as a table, JSON, YAML or names. Everything else goes to stderr.
 
-Tables are folded to the window only on a terminal, and between words. Text that came from jobs and
-workers is made harmless first: control characters are shown, not sent to the terminal. What to
-print is for the commands to say.
+Tables are wrapped to the window width only on a terminal. Control characters in text from jobs and
+workers are escaped, so that they cannot affect the terminal.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ _GAP = "  "
 
 @dataclass(frozen=True)
 class Column(Generic[Item]):
-    """One column of a table: its title and the text of a cell; numbers go to the right.
+    """One column of a table: its title, and a function that returns a cell's text.
 
-    A wide one is left out unless `-o wide` asks for it.
+    `right` aligns it to the right. A `wide` column is shown only with `-o wide`.
     """
 
     title: str
@@ -93,7 +92,7 @@ def show_object(
 
 
 def stream_object(settings: Settings, data: Callable[[], Any], *, name: str, line: str) -> None:
-    """Prints one of many that come over time: JSON on one line, a YAML document, or a line."""
+    """Prints one item of a stream: JSON on one line, a YAML document, or a line of text."""
     if settings.output == "json":
         click.echo(json.dumps(data(), ensure_ascii=False, separators=(",", ":")))
     elif settings.output == "yaml":
@@ -104,9 +103,9 @@ def stream_object(settings: Settings, data: Callable[[], Any], *, name: str, lin
 
 
 def again(show: Callable[[], None], *, every_s: float) -> None:
-    """Shows something now and then, until it is interrupted.
+    """Calls `show` every `every_s` seconds until interrupted.
 
-    On a terminal it takes the place of what was there; elsewhere it is printed when it has changed.
+    On a terminal its output replaces the screen. Elsewhere it is printed only when it changes.
     """
     before = ""
     while True:
@@ -122,7 +121,7 @@ def again(show: Callable[[], None], *, every_s: float) -> None:
 
 
 def _printed(show: Callable[[], None]) -> str:
-    """What `show` prints."""
+    """Captures what `show` prints."""
     kept = io.StringIO()
     with contextlib.redirect_stdout(kept):
         show()
@@ -130,7 +129,7 @@ def _printed(show: Callable[[], None]) -> str:
 
 
 def note(message: str) -> None:
-    """Something for people, on stderr."""
+    """Prints a message for the user on stderr."""
     click.echo(safe(message), err=True)
 
 

@@ -1,4 +1,4 @@
-"""What several commands do with runs: wait for one, print one, turn its end into an exit code."""
+"""Helpers for commands on runs: wait for a run, print it, and map its state to an exit code."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def wait_for(settings: Settings, client: Client, name: str, timeout: timedelta |
 
 
 def _event_fields(run: Run) -> list[tuple[str, str]]:
-    """What a run of a subscription tells of."""
+    """The display fields for the events that a subscription's run delivers."""
     event = run.event
     if event is None:
         return []
@@ -62,7 +62,7 @@ def _event_fields(run: Run) -> list[tuple[str, str]]:
 
 
 def print_run(run: Run) -> None:
-    """Everything about a run, its attempts last."""
+    """Prints all the details of a run, ending with its attempts."""
     _output.fields(
         [
             ("run", run.name),
@@ -115,7 +115,7 @@ def _family_fields(run: Run) -> list[tuple[str, str]]:
 
 
 def print_attempts(attempts: Sequence[Attempt]) -> None:
-    """A table, oldest first."""
+    """Prints a table of attempts, oldest first."""
     _output.table(
         ["ATTEMPT", "OUTCOME", "TOKEN", "WORKER", "START", "TOOK", "ERROR"],
         [
@@ -143,9 +143,9 @@ def _error(attempt: Attempt) -> str:
 
 
 def took(run: Run) -> timedelta | None:
-    """From the start of its first attempt to its end; None while one of them is missing.
+    """The time from a run's first attempt to its end, or None if it has not started or ended.
 
-    After a retry by hand, from the first attempt of that: the time in between was no work.
+    After a manual retry, it counts from the first attempt of that retry.
     """
     if not run.attempts or (run.hand_retry_count and not run.attempt_count):
         return None
@@ -154,7 +154,7 @@ def took(run: Run) -> timedelta | None:
 
 
 def _begins(attempts: Sequence[Attempt]) -> list[int]:
-    """Where attempts are counted from 1 anew, because a run was retried by hand; 0 comes first."""
+    """The indexes at which attempt numbers restart from 1: 0, and after each manual retry."""
     return [0] + [
         at
         for at, (before, attempt) in enumerate(pairwise(attempts), start=1)
@@ -163,13 +163,13 @@ def _begins(attempts: Sequence[Attempt]) -> list[int]:
 
 
 def _numbers(attempts: Sequence[Attempt]) -> list[str]:
-    """The attempts counted on through retries by hand, after each of which the cluster counts anew.
+    """Numbers the attempts continuously, although the cluster restarts at each manual retry.
 
-    Those say so, with the number that the handler and the retry policy go by.
+    Attempts after a manual retry also show the number that the handler and retry policy see.
     """
     begins = set(_begins(attempts)[1:])
     numbers: list[str] = []
-    before = 0  # attempts before the newest retry by hand
+    before = 0  # attempts before the latest manual retry
     for at, attempt in enumerate(attempts):
         if at in begins:
             before += attempts[at - 1].number
@@ -179,9 +179,9 @@ def _numbers(attempts: Sequence[Attempt]) -> list[str]:
 
 
 def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
-    """The text that a shell command or an HTTP call left, and the rest of its result.
+    """Splits a result into a command's output or an HTTP body, and the remaining fields.
 
-    The text is None for a result of another form.
+    The text is None for any other kind of result.
     """
     try:
         found = json.loads(run.result)

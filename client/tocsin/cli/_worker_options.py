@@ -99,7 +99,7 @@ def start_logging() -> None:
 
 
 def check_target(settings: Settings) -> None:
-    """Raises ConfigError, where the worker itself would end the process without our hint."""
+    """Raises ConfigError for bad endpoints, before `Worker.run` would exit without a hint."""
     from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
 
     resolve(settings.target, settings.credentials)

@@ -1,4 +1,4 @@
-"""What to start where no worker takes a job: nothing else would say so before it is late."""
+"""Warns when no worker offers a job's handler, which would otherwise show only as a late run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
     from tocsin.types import Job, Run
 
-# The stock workers, by handler: how each is started, and the queue that it serves by itself.
+# The command and default queue of each built-in worker, by handler.
 _STOCK = {
     SHELL_HANDLER: ("tocsin worker shell", "default"),
     HTTP_HANDLER: ("tocsin worker http", "default"),
@@ -25,16 +25,16 @@ _STOCK = {
 
 
 def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
-    """That no worker offers what a job or run needs, and which one to start; empty if one does.
+    """A message if no worker can take a job or run, with the command to start one. Else empty.
 
     Args:
-        options: that the stock worker needs for this job, with a space before them.
+        options: options that the built-in worker needs for this job, with a leading space.
     """
     try:
         with client._optional():
             workers = client.list_workers()
     except ApiError:
-        return ""  # what was asked for is done; whether somebody takes it is worth no failure
+        return ""  # the command succeeded; a failed advisory check must not fail it
     if any(job.handler in each.handlers and job.queue in each.queues for each in workers):
         return ""
     missing = f"no worker offers handler {job.handler} on queue {job.queue} yet"

@@ -1,4 +1,4 @@
-"""`tocsin calendar`: sets of local time at which the jobs that name them do not run."""
+"""`tocsin calendar`: calendars of local times at which jobs must not run."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 RULES_SHOWN = 100  # by a dry run
-POLL_S = 0.2  # between two looks at a change that is waited for
+POLL_S = 0.2  # between checks while waiting for a change
 
 
 @click.group()

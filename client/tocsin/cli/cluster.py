@@ -1,4 +1,4 @@
-"""`tocsin cluster`: how the nodes are, asked from each of them; backups, and who leads."""
+"""`tocsin cluster`: node status, backups, leadership transfer and the trusted clock."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tocsin.errors import ApiError, NoLeader, Unavailable
 from tocsin.types import Backup, ClusterStatus, Member, NodeRole, QueueKind, Restored
 
 IN_FLIGHT_SHOWN = 10
-# Entries that a node may be behind and still be taken for a backup in place of the leader.
+# The most log entries that a follower may lag and still be the source of a backup.
 BACKUP_LAG_MAX = 100
 
 
@@ -161,7 +161,7 @@ def _node_to_copy(nodes: list[Node], wanted: str | None) -> Node:
 
 
 def _progress() -> Callable[[int, int], None] | None:
-    """Says on a terminal how far a backup is; nothing elsewhere."""
+    """A callback that prints a backup's progress, or None if stderr is not a terminal."""
     if not sys.stderr.isatty():
         return None
 
@@ -256,7 +256,7 @@ def trust(settings: Settings, node_id: str) -> None:
 
 
 def quorum_words(up: int, count: int) -> str:
-    """One line on what the cluster can still bear."""
+    """One line on how many more node failures the cluster tolerates."""
     spare = up - majority(count)
     if spare < 0:
         return f"quorum lost: {up} of {count} nodes up, {majority(count)} needed"
@@ -345,14 +345,14 @@ def _skew_words(member: Member | None) -> str:
 
 
 def _fit_words(member: Member | None) -> str:
-    """Whether a node should lead if it can; why not, the alarms say."""
+    """Whether a node is fit to lead. The alarms give the reasons if it is not."""
     if member is None or not member.tzdata_version:
         return "-"
     return "NO" if member.unfit_reasons else "yes"
 
 
 def _work_words(status: ClusterStatus) -> str:
-    """What there is, and what somebody has to look at, with the command that shows it."""
+    """Counts of jobs, runs and workers, and of problems with the commands that list them."""
     words = [
         _counted(status.job_count, "job"),
         _counted(status.active_run_count, "active run"),

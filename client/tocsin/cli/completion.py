@@ -1,4 +1,4 @@
-"""`tocsin completion`: a script by which a shell completes commands, options and names."""
+"""`tocsin completion`: prints a shell completion script."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ def completion(shell: str) -> None:
       tocsin completion zsh > ~/.zfunc/_tocsin
       tocsin completion fish > ~/.config/fish/completions/tocsin.fish
     """
-    from tocsin.cli import cli  # noqa: PLC0415 - which lists this command
+    from tocsin.cli import cli  # noqa: PLC0415 - avoids an import cycle
 
     kind = get_completion_class(shell)
     assert kind is not None, f"click completes for {shell}"
     complete = kind(cli, {}, "tocsin", VARIABLE)
-    # Not source(): it starts bash to ask for its version, whatever shell there is.
+    # Avoids `source()`, which runs bash to check its version even if bash is not installed.
     click.echo(complete.source_template % complete.source_vars())

@@ -44,7 +44,7 @@ from tocsin.workers.shell_payload import HANDLER
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Marks a job with the crontab it came from, so that a later import can tell what has gone from it.
+# Labels a job with its source crontab, so that a later import can find removed lines.
 LABEL = "crontab"
 FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed from its folder.
 
@@ -179,7 +179,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             for step in steps:
                 _ask(client, step)
         except (ApiError, ConfigError) as error:
-            # The lines have been read, which is worth showing even so; the failure follows.
+            # Show the parsed lines before reporting the error.
             _print_plan(settings, plans, steps)
             if options["dry_run"] and isinstance(error, ConfigError | Unavailable):
                 _output.note("note: add --offline for a dry run without a cluster")
@@ -257,7 +257,7 @@ def _crontabs_in(folder: Path) -> list[str]:
 
 
 def _check_prune(name: str, plans: Sequence[Plan]) -> None:
-    """A file that could not be read whole says nothing about which of its lines are gone."""
+    """Refuses --prune for an empty or partly refused file, which would delete too much."""
     if not any(plan.entries for plan in plans):
         raise click.UsageError(
             f"{source_name(name)} has no line to import, and --prune would delete every job "
@@ -298,7 +298,7 @@ def _label(source: str, options: dict[str, Any]) -> str:
 
 
 def _check_names(steps: Sequence[_Step]) -> None:
-    """Two files of one name would take each other's jobs for their own."""
+    """Rejects files with the same name, whose jobs would overwrite each other."""
     sources: dict[str, str] = {}
     for step in steps:
         other = sources.setdefault(step.job.name, step.source)

@@ -1,4 +1,4 @@
-"""`tocsin fence`: the highest fencing token that was shown for a resource."""
+"""`tocsin fence`: reads and advances the highest fencing token of a resource."""
 
 from __future__ import annotations
 

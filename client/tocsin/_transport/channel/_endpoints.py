@@ -12,13 +12,13 @@ from tocsin._transport.credentials import CredentialFile, saved_login
 from tocsin.errors import ConfigError
 
 ENDPOINTS_VARIABLE = "TOCSIN_ENDPOINTS"
-ENDPOINTS_FILE = "cluster.yaml"  # in the working directory, when nothing else is said
+ENDPOINTS_FILE = "cluster.yaml"  # the default, in the working directory
 
 
 def resolve(
     endpoints: str | Path | Sequence[str] | None, credentials: str | Path | None = None
 ) -> Nodes:
-    """API address by node id; without ids, an address stands for its own.
+    """Finds the API address of each node ID. Where IDs are unknown, addresses serve as IDs.
 
     Args:
         endpoints: path of a cluster.yaml; addresses, as a list or separated by commas; or None for

@@ -33,7 +33,7 @@ CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     # Keepalive alone notices a frozen node after a minute; this applies to any ping in flight.
     ("grpc.http2.ping_timeout_ms", 3_000),
     ("grpc.keepalive_permit_without_calls", 1),
-    # The least back-off doubles as the time to connect, so it is not lower.
+    # gRPC also uses the minimum back-off as its connect timeout, so it must not be lower.
     ("grpc.initial_reconnect_backoff_ms", 200),
     ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 2_000),
@@ -87,11 +87,11 @@ def open_channel(address: str, ca: bytes | None = None, server_name: str = "") -
 
 
 def quiet_poller(loop: asyncio.AbstractEventLoop) -> None:
-    """Keeps grpc's harmless wake-up races out of the log of a loop that this library owns.
+    """Keeps gRPC's harmless wake-up races out of the log of a loop that this library owns.
 
-    Where several loops of one process use grpc, one may be woken for what another has read by
-    then; grpc lets that BlockingIOError escape into the loop. A loop may also read an event for
-    one that has closed, as after `Client.close`, and fail to pass it on.
+    When several loops in one process use gRPC, one may be woken for an event that another has
+    already read, and gRPC lets the BlockingIOError escape. A loop may also read an event for a loop
+    that has closed, as after `Client.close`, and fail to pass it on.
     """
 
     def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -1,9 +1,9 @@
 """Nodes, the leader hint, reconnecting and deadlines.
 
-Owns one channel per node, opened when first needed, and remembers who leads. `_retry` decides which
-calls repeat; this module carries that out. Channels belong to one event loop of one process: in
-another loop new ones are opened, and so they are after a fork that came before the first call.
-After a later one grpc would hang in the child, so that is refused.
+The pool opens one channel per node on first use, and remembers the leader. `_retry` decides which
+calls are retried. Channels belong to one event loop of one process, so another loop gets new ones.
+So does a child that was forked before the first call. In a child forked later gRPC would hang, so
+its calls raise an error.
 
 The leader's address may be unreachable from here, for example behind a load balancer. A hint is
 therefore followed only once its channel is connected. Until then the node that gave the hint
@@ -80,7 +80,7 @@ LOOKUP_HEAD_START = 0.2  # seconds for a shard to answer a lookup before the nex
 LOOKUP_WITHIN = 2.0  # seconds
 
 OPENINGS_MAX = 16
-SENT_MAX = 10_000  # changes whose first time is remembered
+SENT_MAX = 10_000  # request IDs whose first send time is remembered
 _REQUEST_TIME = "tocsin-request-time"
 _CLUSTER_ID = "tocsin-cluster-id"
 
@@ -95,12 +95,12 @@ class _Rerouted(Exception):
 
 
 class Pool:
-    """The nodes of one cluster, as one caller of them all.
+    """The channels to the nodes of one cluster, with retries and failover.
 
     Args:
         nodes: API address by node id.
-        uniform: source of jitter, of the shape of `random.uniform`.
-        dial: makes a channel to an address; None: over the network.
+        uniform: the source of jitter, with the signature of `random.uniform`.
+        dial: opens a channel to an address. None uses the network.
         queued: whether to bound the calls in flight. False for a caller that does so itself.
     """
 
@@ -125,11 +125,11 @@ class Pool:
         self._in_use = self.credentials.current() if self.credentials else None
         self._uses_file_endpoints = self._in_use is not None and self._in_use.endpoints == nodes
         self.leader: str | None = None
-        self.tells = True  # of each other leader, in the log
+        self.tells = True  # whether leader changes are logged at INFO
         self._told: str | None = None
         self._uniform = uniform
         self._dial_address = dial
-        # First time of each change, UTC milliseconds; a plain dict is slow at giving up its oldest.
+        # First send time by request ID, in UTC ms. OrderedDict evicts its oldest faster than dict.
         self._sent: OrderedDict[str, int] = OrderedDict()
         self._turn = int(uniform(0, len(self.nodes) - 1e-9))
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
@@ -239,18 +239,18 @@ class Pool:
         since: float | None = None,
         failed: Failure | None = None,
     ) -> _Resp:
-        """Makes one call, repeated as `_retry` says until it is answered or `within` seconds pass.
+        """Makes one call, with retries, until it is answered or `within` seconds pass.
 
         That time includes waiting behind this pool's other calls, unless a node is named.
 
         Args:
-            request: sent unchanged on each try, so a change keeps its request id.
+            request: sent unchanged on each try, so a write keeps its request ID.
             node: ask this node only; the first failure is then raised.
-            since: when its time began, as `time.monotonic` says it; None: now.
-            failed: how a try has ended that was made otherwise; this goes on from there.
+            since: the `time.monotonic` value from which `within` counts. None means now.
+            failed: the failure of a first try that the caller made, such as on a stream.
 
         Raises:
-            ApiError: of the class that fits the node's reason; NoLeader, Unavailable,
+            ApiError: the subclass for the node's reason; NoLeader, Unavailable,
                 DeadlineExceeded or OutcomeUnknown when time is up.
         """
         refuse_too_large(request)
@@ -348,12 +348,12 @@ class Pool:
         *,
         within: float,
     ) -> AsyncIterator[_Resp]:
-        """Reads a server stream, opened anew with `request()` each time it breaks.
+        """Reads a server stream, and reopens it with `request()` whenever it breaks.
 
-        The first message must come within `within` seconds; after that it is tried for ever.
+        The first message must arrive within `within` seconds. After that, retries never stop.
 
         Raises:
-            ApiError: a refusal that repeating cannot help; or time is up before the first message.
+            ApiError: a non-retryable error, or a timeout before the first message.
         """
         deadline = time.monotonic() + within
         started = False
@@ -421,10 +421,10 @@ class Pool:
         *,
         node: str,
     ) -> AsyncIterator[_Resp]:
-        """Reads a stream of one node to its end. It is not resumed: half of it is of no use.
+        """Reads a stream from one node to its end. A broken download is not resumed.
 
         Raises:
-            ApiError: the node refused, broke off, or fell silent.
+            ApiError: the node rejected the call, ended it early or stopped responding.
         """
         pool = self if PINNED.get() is None else self.for_request(request)
         node = node if pool is self else await pool._way_to(node)
@@ -505,10 +505,10 @@ class Pool:
         return self.leader is not None and self._link(self.leader).is_connected()
 
     def learn(self, leader_id: str, address: str = "", informant: str | None = None) -> str | None:
-        """Remembers who leads, as told by a node; returns its id here, or None if unusable.
+        """Records the leader that a node reported. Returns its key in `nodes`, or None if unknown.
 
-        A leader that the endpoints do not name is added, so that a client that knows one node can
-        follow it. Where nodes go by address, an id is matched through it.
+        A leader that is not among the endpoints is added, so that a client that knows only one node
+        can follow it. If nodes are keyed by address, the leader is matched by its address.
         """
         if not leader_id:
             return None
@@ -622,7 +622,7 @@ class Pool:
         owner = (os.getpid(), asyncio.get_running_loop())
         if self._owner != owner:
             if self._dial_address is None:
-                Forks.check()  # before old channels are let go of, where grpc would hang
+                Forks.check()  # before dropping old channels, which would hang after a fork
             self._owner, self._links, self._retired = owner, {}, []
             self._queue = call_queue.CallQueue() if self._queued else None
             self._openings = asyncio.Semaphore(OPENINGS_MAX)
@@ -769,10 +769,10 @@ class Pool:
         return (*(each for each in metadata if each[0] != SHARD), (SHARD_AWARE, "1"))
 
     def _first_sent(self, request: object) -> tuple[tuple[str, str], ...]:
-        """When a change was first sent, so that the cluster never takes an old one for a new one.
+        """The header with a write's first send time, which keeps late retries from applying twice.
 
-        It forgets request ids after a day; a change that is repeated later is then refused instead
-        of done again. What is remembered here is bounded, and of this process alone.
+        The cluster forgets request IDs after a day, and uses this time to reject older retries. The
+        times are kept only in this process, for the last `SENT_MAX` writes.
         """
         request_id = _request_id(request)
         if request_id is None:
@@ -781,7 +781,7 @@ class Pool:
         return ((_REQUEST_TIME, str(self._sent[request_id])),)
 
     def begins(self, request_id: str) -> bool:
-        """Notes that a change is sent now; False if it was sent before."""
+        """Records the first send time of a write. Returns False if it was sent before."""
         if request_id in self._sent:
             return False
         self._sent[request_id] = self._wall_ms()
@@ -790,7 +790,7 @@ class Pool:
         return True
 
     def take_hint(self, failure: Failure, again: Again) -> str | None:
-        """Takes the leader hint of a failure; returns the node to avoid on the next try."""
+        """Applies a failure's leader hint, and returns the node to avoid on the next try."""
         if not again.elsewhere:
             return None
         self.forget(failure.node)
@@ -829,7 +829,7 @@ class Pool:
         return with_error_details(failure, error)
 
     def refused(self, node: str, status: status_pb2.Status) -> Failure:
-        """What a node said of one item among others."""
+        """Converts the error status of one item in a batch to a failure."""
         return with_details(self._failure(node, _CODES[status.code], status.message), status)
 
     def _failure(self, node: str, code: str, message: str) -> Failure:
@@ -838,7 +838,7 @@ class Pool:
     def _final(
         self, failure: Failure, request: object, node: str | None, within: float
     ) -> ApiError:
-        """A refusal as it is; for a single node that cannot be reached, what was tried."""
+        """The exception for a failure that is not retried. Names an unreachable `node`."""
         if failure.reason or node is None:
             return failure.error(_request_id(request))
         waited = within if failure.code == "DEADLINE_EXCEEDED" else None

@@ -16,7 +16,7 @@ from tocsin._transport.channel._grpc import (
 from tocsin._transport.retry import Failure
 from tocsin.errors import InvalidArgument
 
-_TOO_LARGE = "larger than max"  # how grpc words what it does not let through, either way
+_TOO_LARGE = "larger than max"  # in gRPC's error for an oversized request or response
 
 
 def with_error_details(failure: Failure, error: grpc.aio.AioRpcError) -> Failure:
@@ -33,11 +33,11 @@ def with_error_details(failure: Failure, error: grpc.aio.AioRpcError) -> Failure
 
 
 def with_details(failure: Failure, status: Any) -> Failure:
-    """A failure with what the details of its status say."""
+    """Copies the `google.rpc` details of a status into a failure."""
     details = _details(status)
     info = details.get("ErrorInfo")
     if info is not None:
-        # A forwarded call fails at the leader; its hint then is about the node that forwarded.
+        # For a forwarded call, the leader hint in the metadata refers to the forwarding node.
         failure = replace(failure, reason=info.reason, metadata=dict(info.metadata))
     wait = details.get("RetryInfo")
     if wait is not None:
@@ -72,7 +72,7 @@ def _seconds(value: Duration) -> float:
 
 
 def refuse_too_large(request: Any) -> None:
-    """Says what is wrong, where grpc would say that some resource is exhausted."""
+    """Rejects an oversized request with a clearer error than gRPC's RESOURCE_EXHAUSTED."""
     size_bytes = request.ByteSize()
     if size_bytes > MESSAGE_BYTES_MAX:
         raise InvalidArgument(
@@ -83,9 +83,9 @@ def refuse_too_large(request: Any) -> None:
 
 
 def _too_large(failure: Failure) -> Failure:
-    """What grpc itself refuses comes without a reason, and reads like a busy cluster.
+    """Rewords gRPC's message size error, which otherwise looks like an overloaded cluster.
 
-    It stays without one: an answer that is too large says nothing against what was done.
+    The failure gets no reason, because after an oversized response the write may have succeeded.
     """
     return replace(
         failure,

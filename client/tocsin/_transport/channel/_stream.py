@@ -28,7 +28,7 @@ _Resp = TypeVar("_Resp")
 
 
 class Stream(Generic[_Req, _Resp]):
-    """The two directions of one stream. Messages of another one never appear on it."""
+    """One bidirectional stream to one node."""
 
     def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
         self.node = node
@@ -78,11 +78,11 @@ class Stream(Generic[_Req, _Resp]):
         return None
 
     async def finish(self) -> None:
-        """Says that nothing more follows; the node then ends the stream."""
+        """Closes the sending side. The node then ends the stream."""
         try:
             await self._call.done_writing()
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
-            return  # it is over already, which is what was wanted
+            return  # already closed
 
     def cancel(self) -> None:
         """Drops the stream. Must be called however it ended, to release its connection."""
@@ -92,7 +92,7 @@ class Stream(Generic[_Req, _Resp]):
             self._link.calls -= 1
 
     def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
-        """What the node said; where it said nothing, grpc may call a broken stream anything."""
+        """Decodes a stream error. gRPC's INTERNAL and UNKNOWN mean a broken connection here."""
         if isinstance(error, Superseded):
             return StreamBroken(self._pool._superseded(self.node))
         failure = self._pool._decode(self.node, error)
@@ -101,7 +101,7 @@ class Stream(Generic[_Req, _Resp]):
         return StreamBroken(failure)
 
     def failure(self, code: str, message: str) -> Failure:
-        """A failure of this stream that its user noticed, such as silence."""
+        """Builds a failure that the caller detected on this stream, such as a timeout."""
         return self._pool._failure(self.node, code, message)
 
 
@@ -110,7 +110,7 @@ TriggerStream = Stream[job_pb2.StreamTriggersRequest, job_pb2.StreamTriggersResp
 
 
 class StreamBroken(Exception):
-    """A stream is over; `failure` says how it ended."""
+    """A stream has ended with `failure`."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.summary())

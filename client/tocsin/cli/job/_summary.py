@@ -14,7 +14,7 @@ from tocsin.types import (
 
 
 def summary(job: Job) -> str:
-    """What is said about a job in one line: its schedules and its next time."""
+    """A one-line summary of a job: its schedules and its next time."""
     if job.paused:
         return shown_pause(job) + (f" ({job.pause_note})" if job.pause_note else "")
     if not job.schedules and job.after:
@@ -38,7 +38,7 @@ def shown_next(job: Job) -> str:
 
 
 def _still_active(job: Job) -> str:
-    """What is added to `finished` of a job that fires no more while runs of it go on."""
+    """The suffix to `finished` for a job that still has active runs."""
     count = job.active_run_count
     return f", {count} run{'' if count == 1 else 's'} still active" if count else ""
 

@@ -1,4 +1,4 @@
-"""`tocsin job backfill`: have occurrences run that never did, see how far that is, and end it."""
+"""`tocsin job backfill`: starts, shows and cancels backfills."""
 
 from __future__ import annotations
 

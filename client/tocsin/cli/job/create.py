@@ -106,8 +106,8 @@ def _warn(text: str) -> None:
 
 
 def _at_once(job: Job) -> str:
-    """What is added of a new job whose time was over when it was created."""
-    created = job.create_time or datetime.now(UTC)  # of one that is only tried there is none
+    """A note for a new job whose `at` time was already in the past."""
+    created = job.create_time or datetime.now(UTC)  # a dry run has no creation time
     past = [each.time for each in job.schedules if isinstance(each, At) and each.time <= created]
     if job.create_time != job.update_time or not past or job.exclusions:
         return ""
