@@ -5,9 +5,9 @@
     2   wrong flags or a faulty configuration
     70  had to stop: the state machine raised, the disk failed, or a bug showed
 
-Everything it says goes to stderr: what stops it as one line `error: ...` with the fix, and, once
-the node answers calls, one line `node n1 ready: ...`. If a peer refuses its new folder, it prints
-`error: node n1 is refused ...` and exits with 70.
+All output goes to stderr. A failure prints one line, `error: ...`, with the fix. Once the node
+answers calls, it prints `node n1 ready: ...`. If a peer refuses its new folder, it prints `error:
+node n1 is refused ...` and exits with 70.
 
 A node with shards becomes their supervisor, which runs this module again for each of them.
 """
@@ -104,10 +104,10 @@ def _check_start(config: Config, node_id: str, flag: StartFlag) -> bool:
 
 
 class _Run:
-    """The life of this process: a whole node, or with a `link` one shard of a node."""
+    """Runs this process: a whole node or, with a `link`, one shard of a node."""
 
     def __init__(self, node_id: str, shard_id: int | None, link: SupervisorLink | None) -> None:
-        self.restarts = False  # as a supervisor, after it has stopped
+        self.restarts = False  # whether to restart as a supervisor after stopping
         self._node_id = node_id
         self._link = link
         self._shard_id = shard_id
@@ -201,7 +201,7 @@ class _Run:
 def _die(
     error: BaseException, shard_id: int | None = None, link: SupervisorLink | None = None
 ) -> NoReturn:
-    """Ends the process where it stands: nothing after a fatal error may still be acknowledged."""
+    """Exits immediately, so that nothing is acknowledged after a fatal error."""
     log.critical("fatal: %s", error, exc_info=None if isinstance(error, OPERATOR_ERRORS) else error)
     prefix = "" if isinstance(error, FolderRefused) else "node stopped: "
     _print_error(f"{prefix}{error}", shard_id)
@@ -253,7 +253,7 @@ async def _first_contact(engine: Engine) -> None:
         return
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(FIRST_CONTACT_S):
-            # Once in a node's life: links and refusals have no event of their own.
+            # Polling is enough, because this happens only on a node's first start.
             while engine.leader_id is None:  # noqa: ASYNC110
                 await asyncio.sleep(FIRST_CONTACT_POLL_S)
 

@@ -1,7 +1,7 @@
-"""Whether this node, or another one, should lead, by its clock and its time zone database.
+"""Decides whether a node is fit to lead, by its clock and its tzdata, and raises related alarms.
 
-Also what an operator must be told about them. Refuses to act: the Raft layer hands over, and asks
-before elections (raft/_clock.py), the ticker leaves alone what an older database cannot plan.
+Other modules act on the result. The Raft layer uses it in elections and leadership transfers, and
+the ticker skips jobs that an outdated time zone database cannot plan.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ ALONE = "no other node is fit to lead, so it remains leader"
 
 
 class NodeFitness:
-    """What the Raft layer asks about this node's clock and zones, and tells them (`NodeClock`)."""
+    """Implements the Raft layer's `NodeClock`, and supplies the clock and tzdata alarms."""
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class NodeFitness:
     ) -> None:
         self._replica = replica
         self._node_id = node_id
-        self.zones = zones or installed_zones()  # this node's
+        self.zones = zones or installed_zones()  # this node's time zone database
         self._tzdata = self.zones.release if tzdata is None else tzdata
         replica.alarms.add("clock", self._clock_alarms, leader_only=True)
         replica.alarms.add("fitness", self._fitness_alarms)
@@ -43,8 +43,8 @@ class NodeFitness:
 
     @property
     def may_plan_zones(self) -> bool:
-        """Whether this node's database is at least as new as the one that plans were made with."""
-        # Asked for each job that is due, and nearly always they are the same.
+        """Whether this node's tzdata is at least as new as the one that the cluster plans with."""
+        # This runs for each due job, so test the usual case, equal releases, first.
         return self._tzdata == self._replica.state.tzdata or not self._is_old(self._tzdata)
 
     # For the Raft layer.
@@ -108,7 +108,7 @@ class NodeFitness:
         return []
 
     def _zone_alarms(self) -> list[str]:
-        """That an update of tzdata is installed everywhere and not in use."""
+        """An alarm if every node has a newer tzdata than the one that the cluster plans with."""
         releases = [release for _, release, _ in self.releases()]
         planned = self._replica.state.tzdata
         if any(release_order(release) <= release_order(planned) for release in releases):
@@ -119,9 +119,9 @@ class NodeFitness:
         ]
 
     def releases(self) -> list[tuple[str, str, bool]]:
-        """Of each member its id, its release of the zone database and whether it is linked.
+        """Each member's id, its tzdata release, and whether it is reachable.
 
-        The release is empty while nobody has heard it.
+        The release is empty if the member has not reported it recently.
         """
         peers = {peer.id: peer for peer in self._replica.engine.peer_status()}
         found: list[tuple[str, str, bool]] = []

@@ -43,7 +43,9 @@ from tocsin_node.security.certs import CertificateError, TlsFiles, ensure, node_
 
 
 class RaftGroup:
-    """Builds and connects the parts. The server starts and stops them; see it for the arguments."""
+    """Builds and connects the parts. `Server` starts and stops them, and describes the
+    arguments.
+    """
 
     def __init__(
         self,
@@ -170,7 +172,7 @@ def _raft_options(config: Config) -> RaftOptions:
     return RaftOptions(
         election_timeout_ms=config.raft.election_timeout_ms,
         heartbeat_interval_ms=config.raft.heartbeat_interval_ms,
-        # A leader that is cut off gives up about when the others elect another one.
+        # A partitioned leader steps down at about the time that the others elect a new one.
         cut_off_timeout_ms=shortest_ms + shortest_ms // 5,
         segment_bytes=config.raft.segment_bytes,
         snapshot_every_bytes=config.raft.snapshot_every_bytes,
@@ -184,7 +186,7 @@ def _raft_options(config: Config) -> RaftOptions:
 
 
 def _tls_files(config: Config, node_id: str) -> TlsFiles:
-    """The node's certificate; on one machine, where all nodes share a folder, made at the start."""
+    """The node's TLS files. Without `raft.certs`, they are created on the first start."""
     if config.raft.certs is not None:
         return node_files(config.certs_dir, node_id)
     try:

@@ -1,8 +1,8 @@
-"""This node's copy of the replicated state, between the Raft engine and everything that reads it.
+"""This node's copy of the replicated state. It applies log entries and proposes commands.
 
-Owns the order of things when an entry is applied: decode, apply, then tell whoever listens what
-changed. Refuses to know leadership, API or schedules. Everything here runs on the node's one event
-loop, so readers see the state between two entries and need no locks.
+For each entry it decodes the commands, applies them, and then passes the changes to listeners.
+Everything runs on the node's event loop, so readers see the state between two entries and need no
+locks.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.schedule import keep_rules
 
 PROPOSE_TIMEOUT_S = 10.0
-FREED_AT_ONCE = 10_000  # records
+FREED_AT_ONCE = 10_000  # records per step, when a replaced state is freed
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ _stage_of: Callable[[Run], RunProgress] = attrgetter("stage")
 
 
 class Refused(Exception):
-    """A command that was applied and changed nothing."""
+    """The state machine rejected a command, which changed nothing."""
 
     def __init__(self, rejected: Rejected) -> None:
         super().__init__(rejected.message)
@@ -55,10 +55,10 @@ class Refused(Exception):
 
 @dataclass(frozen=True)
 class Changes:
-    """What one entry changed: names of runs and jobs, those that it removed included.
+    """The names of the runs, jobs and other records that one entry changed or removed.
 
-    Runs are as the entry left them; what there was before is looked up, once for all who ask, and
-    only while they are being told.
+    The properties read the live state and are cached for all listeners, so they are valid only
+    during the listener's call.
     """
 
     state: State
@@ -67,13 +67,13 @@ class Changes:
     jobs: Collection[str]
     gates: tuple[Scope, ...] = ()  # queues and namespaces whose limits changed
     calendars: tuple[str, ...] = ()
-    wide: tuple[int, ...] = ()  # ids of wide changes that began, went on or ended
-    anew: bool = False  # told of what there is, whatever changed it
-    restored: bool = False  # all of it came with a snapshot, and what is derived with it
+    wide: tuple[int, ...] = ()  # ids of wide changes that started, advanced or ended
+    anew: bool = False  # lists existing records, whether or not they changed
+    restored: bool = False  # the state and its derivations were loaded from a snapshot
 
     @cached_property
     def edited(self) -> list[str]:
-        """Jobs that were made, defined anew or removed; most others have only fired."""
+        """Jobs that were created, redefined or removed. Most other changed jobs only fired."""
         if self.anew:
             return list(self.jobs)
         if not self.state.has_edits:
@@ -85,7 +85,7 @@ class Changes:
 
     @property
     def left_runs(self) -> Iterable[Run | None]:
-        """The runs as the entry left them; None for each that is gone."""
+        """The changed runs as they are after the entry; None for each removed run."""
         if isinstance(self.runs, dict):
             return self.runs.values()
         return map(self.state.runs.get, self.runs)
@@ -97,12 +97,12 @@ class Changes:
 
     @cached_property
     def leased(self) -> list[tuple[RunProgress, list[str]]]:
-        """Runs that are held. Those that were granted together are at one stage, named once."""
+        """Names of leased runs, grouped by the stage that runs granted together share."""
         return self._sorted_runs[1]
 
     @cached_property
     def over(self) -> list[str]:
-        """Runs that have ended, or are gone."""
+        """Names of the runs that have ended or were removed."""
         return self._sorted_runs[2]
 
     @property
@@ -122,7 +122,7 @@ class Changes:
         if len(found) < len(self.runs):
             there = self.state.runs
             over += [name for name in self.runs if name not in there]
-        for stage, alike in groupby(found, _stage_of):  # most are at that of the one before
+        for stage, alike in groupby(found, _stage_of):  # neighbours usually share a stage
             if stage.end_time_ms is not None:
                 over += [run.name for run in alike]
             elif stage.lease is not None:
@@ -135,12 +135,12 @@ class Changes:
 
 
 Listener = Callable[[Changes], None]
-# Given a state, what takes into use whatever was made from it.
+# Builds derived data from a restored state, and returns a callback that installs it.
 Derivation = Callable[[State], Callable[[], None]]
 
 
 class Proposer(Protocol):
-    """What puts commands into the log, and perhaps more with them."""
+    """Proposes commands: the replica, or the dispatcher, which adds its own to the batch."""
 
     async def execute_many(
         self,
@@ -153,15 +153,15 @@ class Proposer(Protocol):
 
 
 class Replica:
-    """The state machine of one Raft group on this node, and the way to change it."""
+    """One Raft group's state machine on this node. All changes go through `execute`."""
 
-    form = FORM  # of the bytes by which nodes compare their states
+    form = FORM  # version of the snapshot encoding, for comparing state digests
 
     def __init__(self, config: Config, clock: ClusterClock) -> None:
         self.config = config
         self.clock = clock
         self.alarms = Alarms()
-        self.local_limits: dict[Resource, LocalLimit] = {}  # those that this process counts
+        self.local_limits: dict[Resource, LocalLimit] = {}  # limits that this process tracks itself
         self.gathering = Gathering(clock.now_ms)
         self.state = State(gc_tuning.leave_out)
         self._engine: Engine | None = None
@@ -169,8 +169,9 @@ class Replica:
         self._derivations: list[Derivation] = []
         self._retold: dict[Listener, asyncio.Task[None]] = {}
         self._heavy = asyncio.Lock()  # held while a part of a heavy batch is in flight
-        self.listener_errors = 0  # how often one raised
-        self.failing: dict[str, int] = {}  # those that cannot be helped, and at which entry
+        self.listener_errors = 0  # number of exceptions raised by listeners
+        # log index at which a listener failed its resend, by name
+        self.failing: dict[str, int] = {}
 
     @property
     def engine(self) -> Engine:
@@ -181,9 +182,9 @@ class Replica:
         self._engine = engine
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
-        """Calls a function after each applied entry, on every node; it is quick.
+        """Calls a listener after each applied entry, on leaders and followers. It must be fast.
 
-        It should not raise. If it does, all others are told, and it is told anew of everything.
+        If it raises, the other listeners still run, and the full state is resent to it.
 
         Returns:
             A function that ends the subscription.
@@ -192,19 +193,19 @@ class Replica:
         return lambda: self._listeners.remove(listener)
 
     def derive(self, derivation: Derivation) -> None:
-        """Has what a listener keeps of all jobs made from each state that a snapshot brings.
+        """Registers a function that rebuilds a listener's data whenever a snapshot is restored.
 
         Args:
-            derivation: called off the loop, in short steps; what it returns is called on the loop,
-                in the moment in which the state is taken into use.
+            derivation: runs in the snapshot thread, and must work in short steps. The callback that
+                it returns runs on the event loop when the new state is installed.
         """
         self._derivations.append(derivation)
 
     def apply(self, index: int, stamp_ms: int, payloads: Sequence[bytes]) -> list[list[Result]]:
-        """The engine's apply function: raises only on a bug or on bytes of a newer release.
+        """The engine's apply function. It raises only on a bug or a newer release's entry.
 
         Returns:
-            For each operation the results of its commands.
+            For each operation, the results of its commands.
         """
         offset = self.state.sharding.index_offset  # the entry may raise it for later ones
         results = apply_payloads(self.state, index, stamp_ms, payloads)
@@ -227,14 +228,14 @@ class Replica:
         return results
 
     def capture(self) -> Captured:
-        """The state after the newest entry, for a snapshot, to be copied before the next one."""
+        """Starts a snapshot of the state. The copy must finish before the next entry."""
         return Captured(self.state, on_copied=gc_tuning.leave_out)
 
     def restore(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """Builds the state of a snapshot, off the loop.
+        """Builds a state from a snapshot, in the snapshot thread.
 
         Returns:
-            What takes it into use, on the loop: listeners are told that everything changed.
+            A callback for the event loop that installs the state and notifies the listeners.
 
         Raises:
             msgspec.DecodeError: the snapshot is damaged, or a newer release wrote it.
@@ -267,7 +268,7 @@ class Replica:
             asyncio.get_running_loop().run_in_executor(None, _let_go, [before])
 
     def _tell(self, changes: Changes) -> None:
-        """What a listener keeps is derived from the state, so its bug must not stop the node."""
+        """Calls the listeners. Their data is only derived, so an exception is not fatal."""
         for listener in tuple(self._listeners):
             try:
                 listener(changes)
@@ -275,9 +276,9 @@ class Replica:
                 self._failed(listener, changes.index)
 
     def _failed(self, listener: Listener, index: int) -> None:
-        """What it keeps may have missed something: it is told anew of all there is."""
+        """Logs a listener's exception and resends the state, as it may have missed a change."""
         name = _name_of(listener)
-        if listener in self._retold:  # it will be, or is being
+        if listener in self._retold:  # a resend is already scheduled or running
             log.error("internal error: listener %s also failed at entry %d", name, index)
             return
         self.listener_errors += 1
@@ -287,15 +288,15 @@ class Replica:
             index,
         )
         if name in self.failing:
-            return  # telling it all has not helped before
+            return  # an earlier resend failed too
         self._retold[listener] = spawn(self._tell_anew(listener), f"resending the state to {name}")
 
     async def _tell_anew(self, listener: Listener) -> None:
-        """Tells one listener that everything changed, a part at a time.
+        """Sends the whole state to one listener, in parts.
 
-        If it raises again the node goes on and counts as unfit to lead.
+        If the listener raises again, the node keeps running but is unfit to lead.
         """
-        await asyncio.sleep(0)  # the entry is told to all others first
+        await asyncio.sleep(0)  # let the other listeners receive the entry first
         name, state = _name_of(listener), self.state
         try:
             listener(
@@ -333,9 +334,9 @@ class Replica:
             reserved: use the share of the queue that users' requests cannot fill.
 
         Raises:
-            Refused: it was applied and changed nothing.
+            Refused: the state machine rejected it.
             NotLeader, Overloaded: it never entered the log.
-            OutcomeUnknown: it may or may not be applied; repeat only what a repeat cannot harm.
+            OutcomeUnknown: it may or may not be applied, so retry only idempotent commands.
         """
         (result,) = await self.execute_many([command], timeout=timeout, reserved=reserved)
         if isinstance(result, Rejected):
@@ -375,12 +376,12 @@ class Replica:
         timeout: float = PROPOSE_TIMEOUT_S,
         reserved: bool = False,
     ) -> list[Result]:
-        """Proposes commands together, in order; one result for each, also of a group.
+        """Proposes commands in order. Returns one result per command, including those in groups.
 
-        Raises as `execute`.
+        Raises the same errors as `execute`, but returns rejections as results.
 
-        Also Refused, and nothing is proposed, if not every member is known to understand them.
-        Whatever the outcome, the `fanout.cancellations` of its occurrences may have been applied.
+        It raises Refused, and proposes nothing, if the cluster's schema is too old for a command.
+        Whatever the outcome, the `cancellations` of its occurrences may have been applied.
         """
         needed = schema_needed if self.state.schema < SCHEMA else attrgetter("schema")
         newest = max((needed(one) for one in batch if not isinstance(one, Group)), default=0)
@@ -428,10 +429,9 @@ class Replica:
 
 
 class _ThereOrGone(Collection[_K]):
-    """Keys of now, and those of before that are gone.
+    """The union of the keys of an old mapping and a new one.
 
-    They are looked for when somebody goes through them: hardly anybody does on a node that does not
-    lead, and among a million it takes a while.
+    It is lazy, because followers rarely iterate over it and a million keys take a while.
     """
 
     def __init__(self, before: Mapping[_K, object], now: Mapping[_K, object]) -> None:
@@ -453,10 +453,10 @@ class _ThereOrGone(Collection[_K]):
 
 
 def _let_go(held: list[State]) -> None:
-    """Frees a state in parts; all at once, a million records would keep the event loop waiting.
+    """Frees a state in parts. Freeing a million records at once would stall the event loop.
 
     Args:
-        held: the state alone, which is taken out: whoever calls must not keep it.
+        held: a list with the only reference to the state, which this function removes.
     """
     state = held.pop()
     parts = []
@@ -478,7 +478,7 @@ def _name_of(listener: Listener) -> str:
 def apply_payloads(
     state: State, index: int, stamp_ms: int, payloads: Sequence[bytes]
 ) -> list[list[Result]]:
-    """Applies the operations of one log entry; for each the results of its commands."""
+    """Applies one log entry. Returns, for each operation, the results of its commands."""
     if len(payloads) == 1:
         return [machine.apply_entry(state, index, stamp_ms, unpack(payloads[0]))]
     unpacked = [unpack(payload) for payload in payloads]

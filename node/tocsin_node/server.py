@@ -1,7 +1,7 @@
 """One node: builds its parts, starts them in order, and stops them in reverse.
 
-start   zones, API port asked for, Raft (folder, journal, port), API, leadership
-stop    health and watches say so, leader loops, API (calls under way may finish), Raft
+Start order: time zones, API port check, Raft (folder, journal, port), API, leadership.
+Stop order: health and watches, leader loops, API (calls in progress may finish), Raft.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ from tocsin_node.shards.procedures import Procedures
 from tocsin_node.shards.spanning.service import Spanning
 from tocsin_node.shards.triggers import ShardedTriggers
 
-# Threads of the runtime hold the interpreter for at most this long while the loop waits for it.
+# The longest that another thread holds the GIL while the event loop is waiting for it.
 SWITCH_INTERVAL_S = 0.0005
-STOP_GRACE_S = 2.0  # for calls under way
+STOP_GRACE_S = 2.0  # for calls in progress
 UNREAD_CALLS_MAX = 20_000
 
 SERVER_OPTIONS = (
@@ -73,11 +73,11 @@ class Server:
     """One node of a cluster, in this process and on this event loop.
 
     Args:
-        on_fatal: called once when the node must end (the state machine raised, the disk failed, a
-            bug showed); it has stopped deciding by then.
-        clock: the node's own, or cluster time as a whole; default: the machine's.
+        on_fatal: called once when the node must exit because of an exception in the state machine,
+            a disk failure or a bug. Raft has stopped by then.
+        clock: a host clock, or a complete `ClusterClock`; by default the machine's clock.
         rejoin: this node's folder was lost; it has no vote until it has caught up.
-        make_engine: what stands in for Raft, given the replica that it is to change; default: Raft.
+        make_engine: builds a replacement for the Raft engine, given the replica.
         dial: makes a channel to the API address of another node; default: over the network.
     """
 
@@ -140,19 +140,18 @@ class Server:
         self._api: grpc.aio.Server | None = None
 
     async def start(self) -> None:
-        """Starts the node; returns when it answers calls, whether or not it found the others.
+        """Starts the node. Returns once it answers calls, even if no peer is connected.
 
         Raises:
-            StartRefused: one of its kinds, such as AddressInUse and DataDirInUse; nothing is left
-                running.
+            StartRefused: for example AddressInUse or DataDirInUse. Nothing is left running.
         """
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         use_packaged_zones()
-        # Asked before anything is touched; the port itself is taken when there is a node behind it.
+        # Check the port before touching any data, but bind it only once Raft is running.
         await _refuse_port_in_use(self.node.id, self.node.listen_address("api"))
         certificates = self.certificates = self._load_certificates()
         self._peers.certificates = certificates
-        # Before there is a state, since what services derive from it is then built along with it.
+        # Register the services first, so that their derived data is built while the state loads.
         api = grpc.aio.server(interceptors=[self.interceptor], options=SERVER_OPTIONS)
         self.register(api)
         self._peers.register(api)
@@ -250,7 +249,7 @@ class Server:
         self._polling.append(files.follow())
 
     def _bind(self, server: grpc.aio.Server, certificates: NodeCertificates) -> None:
-        """Takes the port of the API, which answers once it is started."""
+        """Binds the API port. It answers calls only after the gRPC server starts."""
         address = self.node.listen_address("api")
         try:
             if self.config.auth is None:
@@ -258,7 +257,7 @@ class Server:
             else:
                 port = server.add_secure_port(address, _server_credentials(certificates))
         except RuntimeError:
-            port = 0  # so do older releases of grpc say it
+            port = 0  # older grpc releases return 0 instead of raising
         if not port:
             raise _address_in_use(self.node.id, address)
 
@@ -279,7 +278,9 @@ def _server_credentials(certificates: NodeCertificates) -> grpc.ServerCredential
 
 
 async def _refuse_port_in_use(node_id: str, address: str) -> None:
-    """Tries every socket that the address means: grpc is content with one that is free."""
+    """Checks every socket that the address resolves to, because gRPC succeeds if any one
+    is free.
+    """
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
     try:
@@ -299,7 +300,7 @@ async def _refuse_port_in_use(node_id: str, address: str) -> None:
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise _address_in_use(node_id, address) from error
-            if len(found) == 1:  # else: a machine without IPv6 still has localhost
+            if len(found) == 1:  # with several, one may be unusable, as ::1 is without IPv6
                 text = f"API address {address} of node {node_id} cannot be used: {error.strerror}"
                 raise AddressRefused(text) from error
 

@@ -1,8 +1,7 @@
-"""The only module that asks the host for the time.
+"""The only module that reads the host's clocks.
 
-Owns two questions: what time is it in the cluster (UTC milliseconds, never going back; the rules
-are in cluster_time.py), and how much time has passed on this host (suspension included). Refuses to
-be read by core/, where time is data.
+It provides cluster time (UTC milliseconds that never go back; see cluster_time.py) and elapsed time
+on this host, including suspension. core/ must not use it, because there time comes from the log.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ MAX_SKEW_MS = 1_000
 
 
 class Clock(Protocol):
-    """What the rest of the node knows of time; tests drive one by hand."""
+    """A host's wall clock and monotonic clock. Tests substitute one that they control."""
 
     def wall_ms(self) -> int:
-        """The host's own idea of UTC, in milliseconds; may step either way."""
+        """The host's UTC time in milliseconds. It may step in either direction."""
 
     def elapsed_ms(self) -> int:
-        """Milliseconds since some fixed moment; steady, and goes on while the host is suspended."""
+        """Monotonic milliseconds from an arbitrary start, including time spent suspended."""
 
 
 class HostClock:
@@ -37,10 +36,10 @@ class HostClock:
 
 
 class ClusterClock:
-    """Cluster time as this node knows it, read from its own clocks.
+    """This node's view of cluster time: a `ClusterTime` that is fed from the host's clocks.
 
     Args:
-        node_id, members, max_skew_ms: see ClusterTime. Alone, its wall clock is the majority's.
+        node_id, members, max_skew_ms: see ClusterTime. A sole member follows its own wall clock.
     """
 
     def __init__(
@@ -55,12 +54,12 @@ class ClusterClock:
         self.max_skew_ms = max_skew_ms
         self._time = ClusterTime(node_id=node_id, members=members, max_skew_ms=max_skew_ms)
 
-    # Read by everybody.
+    # Queries.
 
     def now_ms(self) -> int:
         """Cluster time in UTC milliseconds; a leader's never goes back."""
         at_ms = self.host.elapsed_ms()
-        # Asked for each of many jobs in a row; the wall clock is needed only now and then.
+        # This is called for many jobs in a row, so read the wall clock only when necessary.
         now_ms = self._time.soon_after(at_ms)
         return self._time.now(at_ms, self.host.wall_ms()) if now_ms is None else now_ms
 
@@ -68,17 +67,17 @@ class ClusterClock:
         return self.host.elapsed_ms()
 
     def wall_ms(self) -> int:
-        """This host's own idea of UTC, which decides nothing by itself."""
+        """This host's own UTC time. Use `now_ms` for decisions."""
         return self.host.wall_ms()
 
     @property
     def is_known(self) -> bool:
-        """Whether there is a base; without one a leader's cluster time stands still."""
+        """False on a leader that has no time base, whose cluster time stands still."""
         return self._time.is_known
 
     @property
     def source(self) -> Source:
-        """Where the base came from, on a leader."""
+        """Where a leader's time base came from."""
         return self._time.source
 
     @property
@@ -87,7 +86,7 @@ class ClusterClock:
 
     @property
     def stepped_ms(self) -> int:
-        """By how much cluster time was ever set forward while this node led."""
+        """The total by which cluster time has been stepped forward while this node led."""
         return self._time.stepped_ms
 
     def majority(self) -> Majority | None:
@@ -102,37 +101,37 @@ class ClusterClock:
         return self._time.skew_ms(node_id, *self._read())
 
     def is_outlier(self, node_id: str, *, claims_ms: int | None = None) -> bool:
-        """Whether a majority agrees, and a member's wall clock does not agree with it."""
+        """Whether a member's wall clock disagrees with an agreeing majority."""
         return self._time.is_outlier(node_id, *self._read(), claims_ms=claims_ms)
 
-    # Told by the log, the links and the elections.
+    # Inputs from the log, the peers and elections.
 
     def set_voters(self, node_ids: tuple[str, ...]) -> None:
         self._time.set_voters(node_ids)
 
     def observe(self, stamp_ms: int) -> None:
-        """Takes note of an entry's stamp, so that time goes on from there under a new leader."""
+        """Records an entry's timestamp, so that cluster time never goes back before it."""
         self._time.observe(stamp_ms)
 
     def heartbeat_ms(self) -> int | None:
-        """What this leader tells its followers with each heartbeat; None without a base."""
+        """The cluster time that this leader sends in heartbeats; None without a time base."""
         at_ms = self.host.elapsed_ms()
-        # Asked for each message that carries entries.
+        # This is called for every append message, so avoid reading the wall clock.
         now_ms = self._time.soon_after(at_ms)
         return self._time.heartbeat(at_ms, self.host.wall_ms()) if now_ms is None else now_ms
 
     def heard(self, cluster_ms: int) -> None:
-        """A leader's heartbeat has just come."""
+        """Records the cluster time from a leader's heartbeat."""
         self._time.heard(cluster_ms, self.host.elapsed_ms())
 
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
-        """A member has just answered what its wall clock says."""
+        """Records a member's wall time from a clock ping that has just returned."""
         at_ms = self.host.elapsed_ms()
         offset_ms = wall_ms + round_trip_ms // 2 - at_ms
         self._time.measured(node_id, Sample(offset_ms, (round_trip_ms + 1) // 2, at_ms))
 
     def lead(self) -> Source:
-        """This node leads from now on; says on what base."""
+        """Starts keeping time as the leader. Returns the source of the time base."""
         return self._time.lead(*self._read())
 
     def follow(self) -> None:
@@ -148,9 +147,9 @@ class ClusterClock:
 
 
 class SharedClock(ClusterClock):
-    """Cluster time of nodes in one process that share a wall clock: what that clock says.
+    """Cluster time for nodes in one process. It is the time of their shared wall clock.
 
-    It may stand while steady time goes on, since somebody advances it; so it needs no agreement.
+    A test advances that clock, so it may stand still while elapsed time passes.
     """
 
     def __init__(self, host: Clock) -> None:
@@ -159,7 +158,7 @@ class SharedClock(ClusterClock):
 
     @property
     def stepped_ms(self) -> int:
-        """Nothing is corrected: whoever sets the wall clock forward means it."""
+        """Always 0, because a jump of the shared clock is intended and is not a correction."""
         return 0
 
     def now_ms(self) -> int:

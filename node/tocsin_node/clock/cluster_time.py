@@ -1,9 +1,9 @@
-"""Cluster time: what the nodes agree to be the time, whoever leads. Pure: clocks are arguments.
+"""Cluster time: the time that the nodes agree on. Clock readings are passed in as arguments.
 
-A leader's own wall clock is not trusted. Cluster time runs at the pace of the leader's steady clock
-from a base: what the leader before it said last (followers keep the newest heartbeat with their own
-steady time of its receipt), or else the wall time that a majority of the members agrees on within
-`max_skew_ms`, or else what an operator trusts. Without any of these it stands still.
+A leader does not trust its own wall clock. Cluster time advances with the leader's monotonic clock
+from a base. In order of preference, the base is the previous leader's last heartbeat plus the time
+since it arrived, the wall time that a majority agrees on within `max_skew_ms`, or the wall time of
+a node that an operator trusts. Without a base, cluster time stands still.
 
 While a majority agrees, its wall time (the lower median) corrects cluster time:
 
@@ -13,12 +13,12 @@ While a majority agrees, its wall time (the lower median) corrects cluster time:
     ahead by up to max_skew_ms    runs slower, in the same way
     ahead by more                 stands still until the majority has caught up
 
-So it never goes back, is never more than `max_skew_ms` ahead of a majority that agrees (unless the
-log is: it may hold stamps of a wrong past), and one wall clock that is set by hours moves nothing.
-A member alone is its own majority, and needs no confirmation.
+So cluster time never goes back, and one wall clock that is wrong by hours has no effect. It is
+never more than `max_skew_ms` ahead of an agreeing majority, unless the log already holds later
+timestamps. A sole member is its own majority, and needs no confirmation.
 
-Instants are integer milliseconds: `at_ms` on this node's steady clock, which goes on while the
-host is suspended; all others UTC. An offset is wall time minus steady time.
+Instants are integer milliseconds. `at_ms` is on this node's monotonic clock, which includes
+suspension, and all others are UTC. An offset is wall time minus monotonic time.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ import enum
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-# A measurement, or a majority that rests on it, counts for so long.
+# How long a measurement, or a majority based on it, stays valid.
 FRESH_MS = 10_000
-# A heartbeat is a base for so long: steady clocks that drift apart by 200 ppm stay within 0.72 s.
+# Maximum age of a heartbeat that is used as a base. At 200 ppm, clocks drift 0.72 s in this time.
 PAIR_AGE_MS_MAX = 60 * 60 * 1_000
-# The error is looked at so often, and corrected over so long, but by so much of the pace at most.
+# The error is measured every ADJUST_MS, and slewed out over HORIZON_MS at a limited rate.
 ADJUST_MS = 100
 HORIZON_MS = 10_000
 SLEW_PERMILLE_MAX = 100
-# A leader that does not look at its clock for long must not correct what it knew then for ever.
+# Slewing stops this long after the last adjustment, so that an idle leader does not overcorrect.
 SLEW_MS_MAX = 1_000
 # How long a majority must say that cluster time is behind before it is set forward.
 CONFIRM_MS = 2_000
@@ -45,19 +45,19 @@ class Source(enum.StrEnum):
     """Where the base of a leader's cluster time came from."""
 
     NONE = "none"  # nothing fires
-    CONTINUED = "continued"  # from the newest heartbeat of the leader before
+    CONTINUED = "continued"  # from the previous leader's last heartbeat
     MAJORITY = "majority"  # the wall time of a majority that agrees
     TRUSTED = "trusted"  # an operator said whose wall time is right
 
 
 @dataclass(frozen=True)
 class Sample:
-    """What was measured of a member's wall clock.
+    """One measurement of a member's wall clock.
 
     Args:
-        offset_ms: its wall time minus this node's steady time.
-        error_ms: by how much that may be wrong: half the round trip.
-        at_ms: when.
+        offset_ms: its wall time minus this node's monotonic time.
+        error_ms: the uncertainty, which is half the round trip.
+        at_ms: the monotonic time of the measurement.
     """
 
     offset_ms: int
@@ -74,7 +74,7 @@ class Majority:
 
 
 class MajorityDisagrees(Exception):
-    """A majority of the wall clocks agrees, so there is no choice between them to be made."""
+    """`trust` is refused, because a majority of the wall clocks already agrees."""
 
 
 class NotMeasured(Exception):
@@ -82,19 +82,19 @@ class NotMeasured(Exception):
 
 
 class ClusterTime:
-    """One node's idea of cluster time.
+    """One node's view of cluster time.
 
     Args:
-        node_id: this node, whose own wall clock counts as one among all.
+        node_id: this node. Its wall clock counts like any other member's.
         members: how many members the cluster has, until `set_voters` is called.
-        max_skew_ms: wall clocks that are within it agree.
+        max_skew_ms: the largest difference at which wall clocks agree.
     """
 
     def __init__(self, *, node_id: str, members: int, max_skew_ms: int) -> None:
         self.node_id = node_id
         self.source = Source.NONE
         self.trusted_node = ""  # with Source.TRUSTED
-        self.stepped_ms = 0  # by how much cluster time was ever set forward while this node led
+        self.stepped_ms = 0  # total of the forward steps while this node led
         self._members = members
         self._voters: Collection[str] | None = None
         self._max_skew_ms = max_skew_ms
@@ -102,14 +102,14 @@ class ClusterTime:
         self._floor_ms = 0
         self._pair: tuple[int, int] | None = None
         self._leads = False
-        self._said: tuple[int, int] | None = None  # at what steady time a leader said which time
+        self._said: tuple[int, int] | None = None  # cache: (monotonic time, cluster time)
         self._base_us = 0
         self._base_at_ms = 0
         self._slew_permille = 0
         self._behind_since_ms: int | None = None
-        self._cap: Sample | None = None  # no cluster time beyond this, while it is fresh
+        self._cap: Sample | None = None  # upper bound on cluster time, while it is fresh
 
-    # What comes in.
+    # Inputs.
 
     def set_voters(self, node_ids: Collection[str]) -> None:
         """From now on, only these members' wall clocks count towards a majority."""
@@ -125,12 +125,12 @@ class ClusterTime:
             self._pair = (cluster_ms, at_ms)
 
     def measured(self, node_id: str, sample: Sample) -> None:
-        """Takes note of another member's wall clock. One that is too uncertain tells nothing."""
+        """Records a measurement of a peer's wall clock, unless it is too uncertain."""
         if sample.error_ms <= self._max_skew_ms // 2:
             self._samples[node_id] = sample
 
     def lead(self, at_ms: int, wall_ms: int) -> Source:
-        """This node leads from now on, on the best base that there is."""
+        """Starts keeping time as the leader, from the best available base."""
         self._leads = True
         self._said = None
         self.source, self.trusted_node = Source.NONE, ""
@@ -141,14 +141,14 @@ class ClusterTime:
         return self.source
 
     def follow(self, at_ms: int, wall_ms: int) -> None:
-        """This node no longer leads. What it knew last is as good as a heartbeat."""
+        """Stops leading, and keeps its last cluster time as if a heartbeat had brought it."""
         if self._leads and self.source is not Source.NONE:
             self._pair = (self.now(at_ms, wall_ms), at_ms)
         self._leads = False
         self._said = None
 
     def trust(self, node_id: str, at_ms: int, wall_ms: int) -> int:
-        """Takes one member's wall time for cluster time; returns what cluster time is then.
+        """Uses one member's wall time as the base. Returns the resulting cluster time.
 
         Raises:
             MajorityDisagrees: a majority agrees; it would be followed anyway.
@@ -164,17 +164,17 @@ class ClusterTime:
         self.trusted_node = node_id
         return self.now(at_ms, wall_ms)
 
-    # What comes out.
+    # Queries.
 
     @property
     def is_known(self) -> bool:
-        """Whether there is a base; without one a leader's cluster time stands still."""
+        """False on a leader that has no base, whose cluster time stands still."""
         return self.source is not Source.NONE or not self._leads
 
     def now(self, at_ms: int, wall_ms: int) -> int:
-        """Cluster time. On a node that does not lead it is only what is known, and decides nothing.
+        """Cluster time. On a follower it is only an estimate, and no decision depends on it.
 
-        Without a base a leader's stands at the newest stamp of the log.
+        A leader without a base returns the newest timestamp in the log.
         """
         if not self._leads:
             pair = self._pair
@@ -187,7 +187,7 @@ class ClusterTime:
         return self._floor_ms
 
     def soon_after(self, at_ms: int) -> int | None:
-        """As `now`, if that can be said without the wall clock, and nothing is to be corrected."""
+        """The fast path of `now`, without the wall clock. None means that `now` is needed."""
         if self._said is not None and self._said[0] == at_ms:
             return max(self._said[1], self._floor_ms)
         if not self._leads or self.source is Source.NONE:
@@ -199,7 +199,7 @@ class ClusterTime:
         return now_ms
 
     def heartbeat(self, at_ms: int, wall_ms: int) -> int | None:
-        """What a leader tells its followers; None without a base."""
+        """The cluster time that a leader sends to its followers; None without a base."""
         now_ms = self.now(at_ms, wall_ms)
         return now_ms if self._leads and self.source is not Source.NONE else None
 
@@ -218,10 +218,10 @@ class ClusterTime:
     def is_outlier(
         self, node_id: str, at_ms: int, wall_ms: int, *, claims_ms: int | None = None
     ) -> bool:
-        """Whether a majority agrees, and a member's wall clock does not agree with it.
+        """Whether a member's wall clock disagrees with an agreeing majority.
 
         Args:
-            claims_ms: what the member says its wall time is, for when it was not measured.
+            claims_ms: the wall time that the member reports; used if there is no measurement.
         """
         majority = self.majority(at_ms, wall_ms)
         if majority is None or node_id in majority.members:
@@ -230,12 +230,12 @@ class ClusterTime:
         if offset_ms is None:
             if claims_ms is None:
                 return False
-            # How long the claim was on its way is not known.
+            # The report's transit time is unknown, so allow twice the skew.
             return abs(claims_ms - at_ms - majority.offset_ms) > 2 * self._max_skew_ms
         return abs(offset_ms - majority.offset_ms) > self._max_skew_ms
 
     def majority(self, at_ms: int, wall_ms: int) -> Majority | None:
-        """The members that agree, if they are a majority of all; the largest such group."""
+        """The largest group of voters whose wall clocks agree; None unless it is a majority."""
         offsets = sorted(
             (offset, name)
             for name, offset in self._offsets(at_ms, wall_ms).items()
@@ -248,12 +248,12 @@ class ClusterTime:
                 found = group
         if 2 * len(found) <= self._members:
             return None
-        # Of an even number the lower one, and of what was measured the least that it may mean:
-        # cluster time is rather late than early.
+        # Take the lower median of each measurement's lower bound, because cluster time should err
+        # on the side of firing late.
         least = sorted(offset - self._error_ms(name) for offset, name in found)
         return Majority(tuple(name for _, name in found), least[(len(least) - 1) // 2])
 
-    # Inside.
+    # Internals.
 
     def _offsets(self, at_ms: int, wall_ms: int) -> dict[str, int]:
         return dict(self._known(at_ms), **{self.node_id: wall_ms - at_ms})
@@ -274,7 +274,7 @@ class ClusterTime:
 
     def _reading_us(self, at_ms: int) -> int:
         passed_ms = at_ms - self._base_at_ms
-        # A thousandth of a millisecond is a microsecond.
+        # Parts per thousand times milliseconds gives microseconds.
         slewed_us = self._slew_permille * min(passed_ms, SLEW_MS_MAX)
         reading_us = self._base_us + passed_ms * 1_000 + slewed_us
         cap = self._cap
@@ -283,7 +283,7 @@ class ClusterTime:
         return reading_us
 
     def _adjust(self, at_ms: int, wall_ms: int) -> None:
-        """Goes on from here, at a pace that leads towards what the majority says."""
+        """Rebases cluster time at this instant, and slews or steps it towards the majority."""
         majority = self.majority(at_ms, wall_ms)
         if self.source is Source.NONE:
             if majority is None:
@@ -299,7 +299,7 @@ class ClusterTime:
         if error_ms <= self._max_skew_ms:
             self._behind_since_ms = None
         elif self._is_confirmed(majority, at_ms):
-            # What the log has already seen of that time is not counted as set forward.
+            # Time that the log's timestamps have already reached does not count as a step.
             self.stepped_ms += max(0, error_ms - max(0, self._floor_ms - self._base_us // 1_000))
             self._set_base(majority.offset_ms + at_ms, at_ms, self.source)
             return

@@ -8,10 +8,10 @@ was found and what was expected. Nothing here opens a port, makes a folder, or r
     raft.election_timeout   500ms 1.5s 2m 1h 30d     becomes whole milliseconds, names end in _ms
     limits.payload          100B 16KiB 1MiB 1GiB     becomes bytes, names end in _bytes
 
-data_dir and every setting in a section can be overridden by an environment variable that spells
-its path in capitals, with two underscores where the path has a dot: TOCSIN_RAFT__PROFILE=wan,
-TOCSIN_DATA_DIR=/var/lib/tocsin, TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'. Who the cluster is
-(cluster_id, nodes, auth) cannot: clients read it from the same file and would see another cluster.
+An environment variable can override data_dir and every setting in a section. Its name is the path
+in capitals, with two underscores for a dot: TOCSIN_RAFT__PROFILE=wan,
+TOCSIN_DATA_DIR=/var/lib/tocsin, TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'. The cluster's identity
+(cluster_id, nodes, auth) cannot be overridden, because clients read it from the same file.
 """
 
 from tocsin_node.config._errors import ConfigError, UnknownNode

@@ -72,7 +72,7 @@ def validated(model: type[SectionT], raw: Tree, path: str, faults: list[Fault]) 
 
 
 def _message(detail: Any, known: tuple[str, ...]) -> str:
-    """One pydantic error in our words."""
+    """Converts a pydantic error to the message of a fault."""
     match detail["type"]:
         case "value_error":
             return str(detail["ctx"]["error"])

@@ -147,7 +147,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
 
 
 def _override(tree: dict[str, Tree], env: Mapping[str, str], faults: list[Fault]) -> None:
-    """Puts what the environment says in place of what the file says.
+    """Applies the overrides from environment variables to the parsed file.
 
     Only names that can be meant for this file are taken: TOCSIN_DATA_DIR, and those with a double
     underscore. Other TOCSIN_ names belong to the client and to running jobs.
@@ -184,7 +184,7 @@ def _check_keys(tree: dict[str, Tree], faults: list[Fault]) -> None:
 def _text(
     tree: dict[str, Tree], key: str, reader: Callable[[object], str], faults: list[Fault]
 ) -> str:
-    """The text of a key; beside a fault, which ends the reading, any text will do."""
+    """Reads a top-level string. On an error, it records a fault and returns a placeholder."""
     try:
         return reader(tree.get(key))
     except ValueError as error:
@@ -195,7 +195,7 @@ def _text(
 def _section(
     tree: dict[str, Tree], key: str, model: type[SectionT], faults: list[Fault]
 ) -> SectionT:
-    """The section of a key; beside a fault, which ends the reading, its defaults stand in."""
+    """Validates a section. On an error, it records the faults and returns the defaults."""
     # A section whose every line is commented out reads as nothing, and means its defaults.
     raw = tree.get(key)
     found = validated(model, {} if raw is None else raw, key, faults)

@@ -32,7 +32,7 @@ class Config:
 
     Attributes:
         path: the file it was read from, absolute.
-        data_dir: absolute; each node keeps its own below, see node_data_dir.
+        data_dir: an absolute path. Each node has a subfolder; see node_data_dir.
         shard_id, port_offset: set by `for_shard`; both are 0 for home.
     """
 

@@ -89,7 +89,7 @@ def _check_advertised(
 
 
 def _check_distinct(raw: list[Tree], faults: list[Fault]) -> None:
-    """Compares ids and addresses, also those of nodes in which something else is wrong."""
+    """Reports duplicate ids and addresses, even in node entries that have other faults."""
     ids: dict[str, str] = {}
     bound: dict[str, str] = {}
     for index, item in enumerate(raw):

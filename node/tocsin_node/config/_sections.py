@@ -249,7 +249,7 @@ class RaftConfig(Section):
     def _fill_from_profile(cls, raw: Any) -> Any:
         if not isinstance(raw, dict):
             return raw
-        # An unknown profile is its own fault; it should not bring two missing timings with it.
+        # Fall back to lan, so that an unknown profile is not also reported as two missing timings.
         return {**PROFILES.get(str(raw.get("profile")), PROFILES["lan"]), **raw}
 
 
@@ -364,7 +364,7 @@ class LimitsConfig(Section):
     @model_validator(mode="before")
     @classmethod
     def _namespace_within_cluster(cls, raw: Any) -> Any:
-        # A single limit on jobs is meant for the cluster and so for each namespace too.
+        # limits.jobs_per_namespace defaults to limits.jobs.
         jobs = raw.get("jobs") if isinstance(raw, dict) else None
         if isinstance(jobs, str) and DIGITS.fullmatch(jobs):
             return {"jobs_per_namespace": jobs, **raw}

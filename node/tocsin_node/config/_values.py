@@ -117,7 +117,7 @@ def read_folder(value: object) -> str:
 
 
 def read_address(value: object) -> str:
-    """Reads "host:port" into its one spelling; names are lower case, IPv6 is in brackets."""
+    """Normalises `host:port`: names become lower case, and IPv6 addresses are in brackets."""
     text = value if isinstance(value, str) else ""
     host, _, port = text.rpartition(":")
     if not DIGITS.fullmatch(port) or not 1 <= int(port) <= 65535 or not host:

@@ -1,4 +1,4 @@
-"""Nodes without processes, ports and disks, in time driven by hand: what tocsin.testing runs.
+"""An in-memory cluster with manually advanced time, which tocsin.testing runs.
 
     loop.py     an event loop whose time passes when it is told to
     engine.py   stands in for Raft: one log, applied on every node that is up

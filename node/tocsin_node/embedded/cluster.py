@@ -4,8 +4,8 @@
     while advancing    time goes from timer to timer as soon as nothing is left to do at an instant;
                        where nothing but the wall clock matters, it is set forward in one step
 
-Owns the wall clock that all nodes share, and the rule that handlers which run at an instant end at
-that instant. Everything here happens on the nodes' loop unless it says otherwise.
+All nodes share one wall clock. By default, time does not advance while a handler is running.
+Everything here runs on the nodes' event loop, unless noted otherwise.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.server import Server
 
 START_WITHIN_S = 10.0
-SETTLE_S = 2.5  # of loop time, in which what was refused or held back for a moment is tried again
+SETTLE_S = 2.5  # loop time allowed for short delays and retries to complete
 SETTLE_STEP_S = 0.25
 JOBS_LOOKED_AT = 10_000
 
@@ -46,17 +46,17 @@ _T = TypeVar("_T")
 
 
 class StillRunning(Exception):
-    """Handlers have not ended at an instant at which they were to end."""
+    """Time cannot advance, because a handler has been running for too long."""
 
 
 class Attempts(Protocol):
-    """The attempts of one worker, as far as time waits for them."""
+    """One worker's attempts, which must finish before time advances."""
 
     def running(self) -> list[str]:
         """Names of the runs whose handlers are being executed, or are about to be."""
 
     def pending(self) -> bool:
-        """Whether something is on its way that no handler is needed for, such as a report."""
+        """Whether other work is in flight, such as a report of a result."""
 
 
 class EmbeddedCluster:
@@ -64,7 +64,7 @@ class EmbeddedCluster:
 
     Args:
         nodes: how many.
-        now_ms: what the wall clock says at first, UTC milliseconds.
+        now_ms: the initial wall time, in UTC milliseconds.
         patience_s: real seconds that handlers may take at one instant.
     """
 
@@ -79,13 +79,14 @@ class EmbeddedCluster:
         self._servers: dict[str, Server] = {}
         self._patience_s = patience_s
         self._base_ms = now_ms
-        self._wall_s = 0.0  # since then
+        self._wall_s = 0.0  # wall time since `_base_ms`
         self._advance: _Advance | None = None
         self._attempts: list[Attempts] = []
-        # Handlers that wait for time to pass: until when, and what wakes them.
+        # A heap of sleeping handlers: wake time, tie-breaker, and the future that wakes them.
         self._rests: list[tuple[float, int, asyncio.Future[None]]] = []
         self._rest_numbers = itertools.count()
-        self._settling: tuple[int, float] = (-1, 0.0)  # log index, and loop time when it was new
+        # latest log index, and loop time when first seen
+        self._settling: tuple[int, float] = (-1, 0.0)
         self._busy_since_ms: int | None = None
         self._host = HostClock()
         self._fatal: BaseException | None = None
@@ -110,12 +111,12 @@ class EmbeddedCluster:
             self._thread.join()
 
     async def call(self, work: Coroutine[Any, Any, _T]) -> _T:
-        """Has something done on the nodes' loop, from any other one."""
+        """Runs a coroutine on the nodes' event loop, from any other loop."""
         return await self.wire.on_loop(work)
 
     @property
     def addresses(self) -> dict[str, str]:
-        """API addresses by node id; nothing listens there but for `wire`."""
+        """API addresses by node id. They exist only on `wire`."""
         return dict(self._config.api_addresses())
 
     # Both clocks may be read from any thread.
@@ -137,9 +138,9 @@ class EmbeddedCluster:
         return list(self._log.up)
 
     async def kill_leader(self) -> str:
-        """The leader is gone from one moment to the next, and another node leads at once.
+        """Kills the leader abruptly, and elects another node at once.
 
-        A node that is alone is started again, with nothing but its log.
+        A single node is restarted from its log instead.
 
         Returns:
             The id of the node that was killed.
@@ -180,7 +181,7 @@ class EmbeddedCluster:
         await leader.group.leases.end([Expire(run, token)])
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Waits for what needs no more than a moment."""
+        """Polls a condition that is expected to hold very soon."""
         while not condition():
             if self._fatal is not None:
                 raise RuntimeError("a node of the embedded cluster failed") from self._fatal
@@ -211,7 +212,7 @@ class EmbeddedCluster:
 
     async def _kill(self, node_id: str) -> None:
         server = self._servers.pop(node_id)
-        self.wire.hang_up(server.node.api_address)  # before its loops could say goodbye
+        self.wire.hang_up(server.node.api_address)  # first, so that it cannot answer while stopping
         self._log.stop(node_id)
         await server.stop()
 
@@ -256,7 +257,7 @@ class EmbeddedCluster:
     # -- time --------------------------------------------------------------------------------------
 
     def watch(self, attempts: Attempts) -> None:
-        """From now on time waits for these attempts while it is advanced."""
+        """Makes `advance` wait for these attempts."""
         self._attempts.append(attempts)
 
     async def advance(self, to_ms: int, *, while_running: bool) -> None:
@@ -283,7 +284,7 @@ class EmbeddedCluster:
             self._advance = None
 
     async def rest(self, seconds: float) -> None:
-        """Sleeps in the cluster's time; a handler that does so keeps no time from passing."""
+        """Sleeps in cluster time. A handler that sleeps here does not block `advance`."""
         woken: asyncio.Future[None] = self.loop.create_future()
         rest = (self._wall_s + seconds, next(self._rest_numbers), woken)
         heapq.heappush(self._rests, rest)
@@ -295,7 +296,7 @@ class EmbeddedCluster:
                 heapq.heapify(self._rests)
 
     def _wake_rested(self) -> bool:
-        """Wakes those whose rest is over; whether there were any."""
+        """Wakes the handlers whose sleep has ended; returns whether there were any."""
         rested = False
         while self._rests and self._rests[0][0] <= self._wall_s:
             _, _, woken = heapq.heappop(self._rests)
@@ -305,7 +306,9 @@ class EmbeddedCluster:
         return rested
 
     def _idle(self, timeout: float | None) -> float | None:
-        """Nothing is left to do: how much of the loop's time passes at once, see SteppedLoop."""
+        """The idle callback of `SteppedLoop`: the loop time to skip, or None to wait in
+        real time.
+        """
         advance = self._advance
         if advance is None or advance.done.done():
             return None
@@ -358,9 +361,9 @@ class EmbeddedCluster:
             advance.done.set_exception(error)
 
     def _next_instant_ms(self) -> int | None:
-        """The next instant at which something may happen; None: time must pass bit by bit.
+        """The next instant to jump to; None if time must advance from timer to timer.
 
-        With no lease, nothing counts elapsed time but sessions, which need not notice.
+        Without leases, only worker sessions depend on elapsed time, and they tolerate a jump.
         """
         server = self._leader()
         state = server.group.replica.state
@@ -386,10 +389,10 @@ class EmbeddedCluster:
         return min(later, default=end_ms)
 
     def _is_held_up(self) -> bool:
-        """Whether something that is due may still happen without the wall clock's going on.
+        """Whether due work may still make progress before the wall clock advances.
 
-        A worker may have to say first that it has room again; reports travel together, and wait a
-        moment for each other; what was refused is tried again.
+        A worker may have to report a free slot first, reports wait briefly to be batched, and
+        rejected proposals are retried.
         """
         server = self._leader()
         state, now_ms = server.group.replica.state, self.wall_ms()
@@ -418,7 +421,7 @@ def _next_due_ms(state: State, now_ms: int) -> int | None:
     second_ms = state.due.next_ms()
     if second_ms is None or second_ms > now_ms:
         return second_ms
-    # Jobs are kept by the second they are due in, and this one has begun.
+    # Due jobs are indexed by second, and this second has begun, so check the jobs themselves.
     found = state.due.jobs(now_ms + SECOND_MS, JOBS_LOOKED_AT)
     later = (job.due_time_ms for job in found if job.due_time_ms and job.due_time_ms > now_ms)
     return min([*later, now_ms + SECOND_MS])
@@ -432,7 +435,7 @@ class _Advance:
 
 
 def _config(nodes: int) -> Config:
-    """A configuration as a file would have it; addresses are names, and nothing is written."""
+    """The configuration of an embedded cluster. Its ports and data folder are never opened."""
     lines = [
         f'  - {{id: n{n}, raft: "127.0.0.1:{7000 + 10 * n}", api: "127.0.0.1:{7001 + 10 * n}"}}'
         for n in range(1, nodes + 1)

@@ -1,8 +1,8 @@
 """Stands in for Raft: one log for all nodes, in which every proposal is an entry of its own.
 
-An entry is committed and applied, on each node that is up, when it is proposed. Elections take no
-time and have the outcome that the test asks for. What Raft itself promises is shown elsewhere; this
-promises the rest of a node no more than Raft does.
+An entry is committed and applied on every running node as soon as it is proposed. Elections are
+instant, and the test chooses the winner. The rest of the node gets no stronger guarantees from this
+than from Raft.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Log:
         self.up: dict[str, EmbeddedEngine] = {}
 
     def append(self, engine: EmbeddedEngine, commands: Sequence[bytes]) -> list[object]:
-        """One more entry, applied wherever a node is up; the results of the node that proposed."""
+        """Appends an entry and applies it on every running node. Returns the proposer's results."""
         stamp_ms = engine.replica.clock.now_ms()
         entry = (stamp_ms, tuple(commands))
         self.entries.append(entry)
@@ -48,20 +48,20 @@ class Log:
         return results
 
     def start(self, engine: EmbeddedEngine) -> None:
-        """A node comes up, with all that the others have."""
+        """Starts a node, and replays the whole log on it."""
         for index, entry in enumerate(self.entries, start=1):
             engine.replica.apply(index, *entry)
         self.up[engine.node_id] = engine
 
     def stop(self, node_id: str) -> None:
-        """A node is gone. If it led, nobody does until `elect`."""
+        """Stops a node. If it was the leader, there is none until `elect`."""
         engine = self.up.pop(node_id)
         if self.leader_id == node_id:
             self._change_leader(None)
         engine.tell("deposed")
 
     def elect(self, node_id: str) -> None:
-        """A node that is up leads a new term."""
+        """Makes a running node the leader of a new term."""
         before = self.leader_id
         self.term += 1
         self._change_leader(node_id)
@@ -76,7 +76,7 @@ class Log:
 
 
 class EmbeddedEngine:
-    """One node's end of the log: as much of the real engine as the rest of a node uses."""
+    """The subset of `Engine` that the rest of a node uses, backed by the shared `Log`."""
 
     def __init__(self, log: Log, node_id: str, replica: Replica) -> None:
         self.node_id = node_id
@@ -127,7 +127,7 @@ class EmbeddedEngine:
         self._subscribers.append(callback)
 
     def tell(self, kind: Any) -> None:
-        """Passes a change of leadership on."""
+        """Sends a leadership event to the subscribers."""
         for callback in self._subscribers:
             callback(LeaderEvent(kind, self._log.term, self._log.leader_id))
 
@@ -162,7 +162,7 @@ class EmbeddedEngine:
         self._check()
 
     async def transfer(self, target: str | None = None, *, timeout: float = 5.0) -> str:
-        """As Raft's: another node leads, at once."""
+        """As `Engine.transfer`, but immediate."""
         self._check()
         others = [node_id for node_id in self._log.up if node_id != self.node_id]
         if target == self.node_id:

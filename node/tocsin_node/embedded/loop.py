@@ -1,7 +1,6 @@
-"""An event loop whose owner decides how its time passes.
+"""An event loop with virtual time.
 
-Owns the waiting: whenever nothing is left to do, it asks whether time is to be skipped, or really
-waited for. Refuses to know what is waited for.
+Whenever the loop is idle, a callback decides whether to skip time or to wait in real time.
 """
 
 from __future__ import annotations
@@ -12,10 +11,10 @@ from collections.abc import Callable
 
 from tocsin_node.clock import HostClock
 
-# Seconds until the next timer, None if there is none, to the seconds that pass at once; None: wait.
+# Given the seconds until the next timer (or None), returns seconds to skip, or None to really wait.
 Idle = Callable[[float | None], float | None]
 
-TURN_S = 1e-6  # that a turn of the loop takes: else who waits for almost nothing waits for ever
+TURN_S = 1e-6  # virtual time per iteration, without which a very short wait could spin forever
 
 
 class _AskingSelector(selectors.DefaultSelector):
@@ -34,7 +33,7 @@ class _AskingSelector(selectors.DefaultSelector):
 
 
 class SteppedLoop(asyncio.SelectorEventLoop):
-    """Its time all but stands still while it works; when it is idle, `idle` says what happens.
+    """An event loop whose time barely moves while it is busy. When idle, it calls `idle`.
 
     Attributes:
         now: its time, in seconds.
@@ -53,13 +52,13 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         return self.now
 
     def pass_time(self, seconds: float) -> None:
-        """Lets time pass in which nothing runs; timers that it passes are due together."""
+        """Skips time. All timers within the skipped period become due together."""
         self.now += seconds
 
     def wait_really(
         self, select: Callable[[], list[tuple[selectors.SelectorKey, int]]]
     ) -> list[tuple[selectors.SelectorKey, int]]:
-        """Waits as any loop does; the loop's time passes with the machine's."""
+        """Waits in real time, and advances the loop's time by the same amount."""
         began_ms = self._host.elapsed_ms()
         ready = select()
         self.now += (self._host.elapsed_ms() - began_ms) / 1_000

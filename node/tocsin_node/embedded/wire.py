@@ -1,9 +1,8 @@
-"""Stands in for the network: calls to the API of nodes of this process, from memory to memory.
+"""An in-memory replacement for the network between clients and the nodes of this process.
 
-Messages cross as bytes, through the same interceptor, handlers and statuses as over gRPC, so a
-client cannot tell the difference. Owns what a dead node looks like from outside: calls under way
-break, new ones do not connect. Every call is served on the loop of the nodes; callers may be on
-other loops, and other threads.
+Messages pass as bytes through the same interceptor, handlers and statuses as with gRPC, so a client
+cannot tell the difference. When a node dies, its calls break and new ones fail to connect. Every
+call is served on the nodes' event loop; callers may be on other loops and threads.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class Wire:
         self._ports[address] = port
 
     def hang_up(self, address: str) -> None:
-        """Nobody listens there any more; what was being answered breaks."""
+        """Stops listening at an address, and breaks its calls in progress."""
         port = self._ports.pop(address, None)
         if port is not None:
             port.close()
@@ -45,7 +44,7 @@ class Wire:
         return cast("grpc.aio.Channel", _Channel(self, address))
 
     async def on_loop(self, work: Coroutine[Any, Any, _T]) -> _T:
-        """Has something done on the loop that serves; the caller may be on another one."""
+        """Runs a coroutine on the serving event loop. The caller may be on another loop."""
         if asyncio.get_running_loop() is self.loop:
             return await work
         try:
@@ -71,7 +70,7 @@ class Port:
     def add_registered_method_handlers(
         self, service_name: str, method_handlers: Mapping[str, Any]
     ) -> None:
-        """The generic handlers are the same ones."""
+        """Does nothing, because the generic handlers cover the same methods."""
 
     def close(self) -> None:
         self._open = False
@@ -93,14 +92,14 @@ class Port:
         return handler.response_serializer(response), context.trailing
 
     async def open(self, method: str, request: bytes | None, metadata: Metadata) -> _Stream:
-        """Begins a call that streams; `request` is the only one, None: they stream as well."""
+        """Starts a streaming call. `request` is the single request, or None if requests stream."""
         handler = await self._handler(method)
         stream = _Stream(handler, _Context(metadata, None))
         stream.call = self._spawn(self._stream(stream, request))
         return stream
 
     async def _stream(self, stream: _Stream, request: bytes | None) -> None:
-        """Serves a stream; how it ends is the last thing in its queue."""
+        """Serves a stream. Its last queued item is EOF or the error that ended it."""
         end: Any = _EOF
         try:
             await self._served(self._spawn(stream.serve(request)), stream.context)
@@ -134,7 +133,7 @@ class Port:
         return task
 
     async def _served(self, call: asyncio.Task[_T], context: _Context) -> _T:
-        """What a handler answers; how it fails as the client is told."""
+        """Awaits a handler, and converts its exceptions to the errors that a gRPC client sees."""
         try:
             return await call
         except grpc.aio.AbortError:
@@ -143,7 +142,7 @@ class Port:
         except asyncio.CancelledError:
             call.cancel()
             if self._open or not call.done():
-                raise  # the caller does not wait any longer
+                raise  # the caller cancelled
             raise _error(grpc.StatusCode.UNAVAILABLE, "Connection reset by peer") from None
         except Exception as error:
             message = f"Unexpected {type(error).__name__}: {error}"
@@ -167,7 +166,7 @@ class _Context:
         return self._timeout
 
     async def send_initial_metadata(self, metadata: Metadata) -> None:
-        """Who leads is told at the end as well."""
+        """Does nothing, because the trailing metadata names the leader too."""
 
     def set_trailing_metadata(self, metadata: Metadata) -> None:
         self.trailing = tuple(metadata)
@@ -206,7 +205,7 @@ class _Stream:
         await handler.unary_stream(_decoded(handler, request), self.context)
 
     async def read(self) -> Any:
-        """The next response as bytes, or how the call has ended, again and again."""
+        """The next response as bytes. After the end, every call returns EOF or the error."""
         response = await self.responses.get()
         if not isinstance(response, bytes):
             self.responses.put_nowait(response)
@@ -284,7 +283,7 @@ class _Channel:
 
     async def channel_ready(self) -> None:
         if self._wire.port(self._address) is None:
-            await asyncio.get_running_loop().create_future()  # whoever waits does so for a time
+            await asyncio.get_running_loop().create_future()  # blocks until the caller's timeout
 
     async def close(self, grace: float | None = None) -> None:
         """There is nothing to close."""

@@ -1,9 +1,8 @@
-"""What is measured on a node, for Prometheus, on the node's `http` address under `/metrics`.
+"""A node's Prometheus metrics, served at `/metrics` on its `http` address.
 
-Owns counters, histograms and gauges, and the thread that serves them. Runs are counted by the node
-that leads while it leads, so sums over all nodes are right. Labels are queues and outcomes, never
-jobs or runs: their number has no end. Refuses to run where no `http` address is configured: then
-nothing is counted, and nothing costs anything.
+Only the current leader counts runs, so sums over all nodes are correct. Labels are queues and
+outcomes, never jobs or runs, whose number is unbounded. Without an `http` address, nothing is
+measured.
 """
 
 from __future__ import annotations
@@ -45,11 +44,11 @@ log = logging.getLogger("tocsin_node.metrics")
 
 @dataclass(frozen=True)
 class Load:
-    """What the leader's memory knows.
+    """Worker capacity and backlog, which only the leader knows.
 
     Attributes:
-        slots, busy: of all workers with a session.
-        oldest_due_time_ms: of the runs that are ready and nobody was given; None: there is none.
+        slots, busy: totals over all connected workers.
+        oldest_due_time_ms: the earliest due time of a ready, unassigned run; None if there is none.
     """
 
     workers: int
@@ -73,7 +72,7 @@ class Metrics:
         self._server: MetricsServer | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._leader_series: list[LeaderSeries] = []
-        self._queues: set[str] = set()  # that are counted by name
+        self._queues: set[str] = set()  # queues that have their own label
         self.registry = registry = ShardRegistry(
             lambda: replica.config.shard_id if replica.state.sharding.is_sharded else None
         )
@@ -257,7 +256,7 @@ class Metrics:
     def _count(
         self, origin: Origin, stage: RunProgress, queue: str, index: int, count: int
     ) -> None:
-        """What one entry did to runs that it left alike."""
+        """Updates the metrics for `count` runs that one entry changed in the same way."""
         if origin.create_index == index and origin.cause in (Cause.SCHEDULE, Cause.MISFIRE):
             delay_s = _seconds(origin.due_time_ms, origin.create_time_ms)
             self._fire_delay.observe(queue, delay_s, count)
@@ -281,7 +280,7 @@ class Metrics:
                 self._duration.observe(queue, duration_s, count)
 
     def _label(self, queue: str) -> str:
-        """A queue's name while they are few; of further ones nothing is kept."""
+        """The label for a queue: its name for the first QUEUES_MAX queues, and then `other`."""
         if queue not in self._queues:
             if len(self._queues) >= QUEUES_MAX:
                 return "other"
@@ -311,7 +310,7 @@ class Metrics:
             await asyncio.sleep(REFRESH_S)
 
     def refresh(self) -> None:
-        """Sets the gauges: here, on the loop; the thread that serves them only reads."""
+        """Updates the gauges on the event loop. The HTTP threads only read them."""
         engine, state = self._replica.engine, self._replica.state
         leads = engine.is_serving
         self._leads.set(leads)
@@ -350,15 +349,15 @@ class Metrics:
 
 
 class Histogram(Collector):
-    """How long something took, by queue; of many that took as long, all are counted in one step.
+    """A histogram of durations by queue, which can record many equal observations in one call.
 
-    Counted on the event loop, and read by the thread that serves it.
+    The event loop updates it, and the HTTP threads read it.
     """
 
     def __init__(self, name: str, text: str, bounds_s: Sequence[float]) -> None:
         self._name, self._text = name, text
         self._bounds_s = (*bounds_s, math.inf)
-        self._counts: dict[str, list[int]] = {}  # for each bound, less those of the one before
+        self._counts: dict[str, list[int]] = {}  # per bucket, not cumulative
         self._sums_s: dict[str, float] = {}
 
     def observe(self, queue: str, seconds: float, count: int) -> None:

@@ -1,8 +1,8 @@
 """Makes the data folders of a cluster's nodes from a backup, while no node runs.
 
-Every node must start from the same place: the first index and the incarnation are decided once, and
-given to whoever makes the folders of other machines. Refuses to touch a folder that holds anything,
-and asks no cluster; raft/storage/backup.py does the work on each folder.
+All nodes must use the same first index and incarnation, so these are chosen once and passed to the
+restores on the other machines. A folder that is not empty is refused. raft/storage/backup.py
+creates each folder.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ class Plan:
 
     Attributes:
         backup_index: log index of the last entry in the backup.
-        at: log index that the restored log goes on from.
-        incarnation: what the cluster is from then on.
-        in_flight: runs that were held by a worker in the backup, at most `IN_FLIGHT_SHOWN`; they
-            may have gone on since, or be done.
+        at: the first log index of the restored cluster.
+        incarnation: the ID of the restored cluster.
+        in_flight: up to `IN_FLIGHT_SHOWN` runs that were leased in the backup. They may have
+            continued or finished since.
         existing: names of the folders that an earlier run of this restore has made.
         unstarted: names of those that any restore of this backup has made, and that never started.
     """
@@ -65,13 +65,13 @@ def plan(
     incarnation: str = "",
     paused: bool = False,
 ) -> Plan:
-    """Checks the backup from end to end, and decides what is not given.
+    """Verifies the whole backup, and chooses the first index and incarnation if they are not given.
 
     Args:
         node_ids: the nodes to restore. If one was just restored in the same way, its values stay.
         paused: the cluster starts with dispatch paused.
         floor: the log starts above this index at least.
-        at, incarnation: what was decided where the first folder was made.
+        at, incarnation: the values that the restore of the first node chose.
 
     Raises:
         ValueError: `at` lies below what the backup or the floor allows, `incarnation` was made for

@@ -1,4 +1,4 @@
-"""Lets workers' reports and retries share the next log entry while fires are being gathered.
+"""Lets workers' reports and retries share the next log entry while fires are being batched.
 
 Under steady load the leader commits an entry for each batch of fires anyway, and a small entry
 costs every node as much as several runs do.
@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-GATHER_MS = 50  # the longest that a fire or a report waits for others
+GATHER_MS = 50  # the longest that a fire or a report waits for a batch
 
 
 class Gathering:
-    """The proposals that wait for another one.
+    """Delays small proposals until the next proposal, so that they share its entry.
 
     Attributes:
-        until_ms: nothing waits from this instant on. The ticker sets it.
+        until_ms: the cluster time at which batching ends. The ticker sets it.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
@@ -29,11 +29,11 @@ class Gathering:
         return self._now_ms() < self.until_ms
 
     def last_tick_ms(self, time_ms: int) -> int:
-        """An instant rounded down to when fires were last proposed, if they are gathered then."""
+        """Rounds an instant down to a multiple of GATHER_MS, if batching is active then."""
         return time_ms - time_ms % GATHER_MS if time_ms < self.until_ms else time_ms
 
     def next_tick_ms(self, time_ms: int) -> int:
-        """The same, rounded up."""
+        """As `last_tick_ms`, but rounds up."""
         return time_ms + -time_ms % GATHER_MS if time_ms < self.until_ms else time_ms
 
     async def wait(self) -> None:

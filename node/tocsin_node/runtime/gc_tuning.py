@@ -1,10 +1,9 @@
-"""When the interpreter may look through everything for garbage: hardly ever, and not on a leader.
+"""Tunes Python's garbage collector, so that full collections are rare and avoid the leader.
 
-A full collection visits every container that lives, tens of milliseconds for tens of thousands of
-jobs, and the event loop stands still for it. State holds no cycles, and most cycles that others
-make die young; so young collections go on as always, and a full one happens once an hour, while
-this node does not lead. One that leads for a day looks through what is new since the last one.
-Refuses to know what garbage is made of.
+A full collection visits every live container, and stalls the event loop for tens of milliseconds
+with tens of thousands of jobs. The state has no cycles and most other cycles die young. So young
+collections run as usual, and a full one runs hourly on followers. A leader postpones it for up to a
+day, and then scans only the objects created since the last one.
 """
 
 from __future__ import annotations
@@ -23,41 +22,40 @@ YOUNG_ALLOCATIONS = 25_000
 YOUNG_COLLECTIONS = 0
 NEVER = 1_000_000_000
 FULL_EVERY_S = 3_600.0
-PUT_OFF_MAX = 23  # times that a leader puts one off
+PUT_OFF_MAX = 23  # consecutive full collections that a leader skips
 
 log = logging.getLogger("tocsin_node.gc_tuning")
 
 
 def none_while_loading() -> None:
-    """Ends all collections for now: what a starting node loads is looked through for nothing."""
+    """Disables garbage collection during startup, since the state being loaded is not garbage."""
     gc.collect()
     gc.disable()
 
 
 def set_thresholds() -> None:
-    """Begins collections, none of them in full; keeps what was loaded so far out of them."""
+    """Freezes the objects loaded so far, and enables young collections only."""
     gc.freeze()
     gc.set_threshold(YOUNG_ALLOCATIONS, YOUNG_COLLECTIONS, NEVER)
     gc.enable()
 
 
 def leave_out(references: Collection[Any]) -> None:
-    """Keeps a list out of all collections; for one that can be a part of no cycle.
+    """Stops the garbage collector from tracking a list. The list must never be part of a cycle.
 
-    The next collection, even one of the youngest, goes through everything that a new list refers
-    to: 20 to 150 ms for a million records, in which the event loop stands still. A list that grows
-    counts as new for as long as hardly anything else is made.
+    Even a young collection traverses every item of a new list, which stalls the event loop for 20
+    to 150 ms per million records. A growing list stays young as long as little else is allocated.
     """
     ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(references))
 
 
 async def collect_now_and_then(leads: Callable[[], bool], *, every_s: float = FULL_EVERY_S) -> None:
-    """Makes the full collections, until cancelled. One that falls due on a leader waits."""
+    """Runs the periodic full collections until cancelled. A leader postpones them."""
     put_off = 0
     while True:
         await asyncio.sleep(every_s)
         if not leads():
-            # What was kept out of collections until now may have become garbage since.
+            # Frozen objects may have become garbage since the last collection.
             gc.unfreeze()
         elif put_off < PUT_OFF_MAX:
             put_off += 1

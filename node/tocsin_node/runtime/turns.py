@@ -1,4 +1,4 @@
-"""Bounds concurrent work, and admits those who wait in turns."""
+"""Limits concurrent work, and shares the slots fairly among callers."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@
     exclusion  calendars: the instants at which jobs that name them do not run
     words      preview, description and warnings for people
 
-Only a leader evaluates; what it finds travels in the log as instants, and no replica computes one.
+Only the leader evaluates schedules. It writes the resulting instants to the log for the replicas.
 """
 
 from tocsin_node.schedule.cron import CronSpec, parse_cron

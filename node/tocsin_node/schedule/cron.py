@@ -1,16 +1,16 @@
-"""The cron dialect: text in, explicit value lists out.
+"""Parses cron expressions into explicit lists of values.
 
-Five fields (minute, hour, day of month, month, day of week) or six with seconds first, separated
-by blanks or tabs; or one alias such as @daily. Owns the grammar, its limits and its error
-messages. It refuses whatever another cron might read differently: reversed ranges, steps larger
-than the field, random or hashed values, a seventh field, dates that never happen. It knows nothing
-of time zones or of the clock; `wall` finds matching times and `fires` turns them into instants.
+An expression has five fields (minute, hour, day of month, month, day of week), or six with seconds
+first, or is an alias such as @daily. The parser rejects anything that another cron might read
+differently: reversed ranges, steps larger than the field, random or hashed values, a seventh field,
+and dates that never happen. `wall` finds matching local times, and `fires` turns them into
+instants.
 
 `@every 2w from 2027-03-01T09:00` matches that local time on every 14th day from that date.
 
-Two mixes are refused because their readers disagree, and a job may have several schedules instead:
-an ordinal weekday (2#1, 5L) in one list with plain weekdays, and an ordinal weekday together with a
-restricted day of month.
+Two combinations are rejected because cron implementations disagree on them: an ordinal weekday
+(2#1, 5L) in one list with plain weekdays, and an ordinal weekday with a restricted day of month. A
+job can use several schedules instead.
 """
 
 import re
@@ -337,7 +337,7 @@ def _item(field: _Field, text: str, item: str) -> range:
     if match["high"] is not None:
         high = _number(field, text, match["high"])
         if field is _WEEKDAY and match["high"] == "SUN" and low > 0:
-            high = 7  # FRI-SUN ends with the week, where 5-0 would be a slip.
+            high = 7  # Allow FRI-SUN, although 5-0 is probably a mistake and is rejected.
     else:
         high = low if match["step"] is None else field.top
     if high < low:
@@ -430,9 +430,8 @@ def _canonical_days(
 ) -> tuple[str, str, str]:
     """Day of month, month and day of week with explicit lists; None stands for unrestricted.
 
-    A restricted side that holds every day makes the other one irrelevant when either may match.
-    croniter would read a complete list as a star and so turn "either" into "both"; both sides
-    become stars instead, which means the same.
+    If one day field lists every day, the other is irrelevant, because either may match. croniter
+    treats a complete list as a star and would then apply the other field, so both become stars.
     """
     if (days is not None and len(days) == 31) or (weekdays is not None and len(weekdays) == 7):
         return "*", month_list, "*"

@@ -1,7 +1,7 @@
-"""The one error of schedule evaluation: a schedule that must be refused when it is created.
+"""The error for an invalid schedule.
 
-It names the field, the value and what is allowed, so that a caller can show it without adding
-words. It does not choose a gRPC code: `reason` is the stable name that the API maps.
+Its message names the field, the value and what is allowed, so a caller can show it unchanged. The
+API maps its stable `reason` to a gRPC code.
 """
 
 from typing import Final, Literal
@@ -13,14 +13,14 @@ _QUOTED_VALUE_CHARS_MAX: Final = 64
 
 
 class BadSchedule(ValueError):
-    """A schedule that can never be evaluated as its author meant it.
+    """A schedule or calendar that is invalid or ambiguous.
 
     Attributes:
         reason: stable name of the kind of fault, for the API's error detail.
         field: what is wrong: "minute", "day_of_week", "time_zone", "every_ms", or "expression"
             when the fault is not inside one field.
         value: the refused value as text, shortened to 64 characters.
-        allowed: what may stand there, in words.
+        allowed: a description of the valid values.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Exclusion calendars: at which instants the jobs that name them do not run.
 
-A calendar is a set of seconds of its zone's local clock, given as dates, weekly windows and cron
-expressions. An instant is excluded if the local time that it shows is in the set: so where the
-clock is put back, both passes are, and local times that the clock skips exclude nothing.
+A calendar is a set of local times in its zone, given as dates, weekly windows and cron expressions.
+An instant is excluded if its local time is in the set. So when the clock is set back, both passes
+are excluded, and local times that the clock skips exclude nothing.
 
     rule     excludes
     dates    the local days from the first to the last, both inclusive
@@ -10,9 +10,9 @@ clock is put back, both passes are, and local times that the clock skips exclude
              is not later belongs to the next day
     crons    what matches: the whole minute with five fields, the second with six
 
-Several calendars exclude what any of them does. Each UTC day is one whole number with a bit for
-each second, so the answer costs the same however many rules say it, and rules that touch or
-overlap are one stretch. Questions and answers are integer UTC seconds.
+Several calendars exclude the union of their times. Each UTC day is an integer with one bit per
+second, so a lookup costs the same for any number of rules, and adjacent or overlapping rules merge
+into one stretch. Arguments and results are integer UTC seconds.
 """
 
 from bisect import bisect_right
@@ -33,20 +33,20 @@ DATES_MAX: Final = 1_000
 WINDOWS_MAX: Final = 64
 CRONS_MAX: Final = 16
 
-# Days without a gap that windows and expressions alone may exclude, before that counts as for
-# ever. More than four years, so that what leaves out only 29 February is still seen to end.
+# After this many consecutive days fully excluded by windows and expressions, the exclusion counts
+# as permanent. It exceeds four years, so that a calendar that allows only 29 February still works.
 WALK_DAYS_MAX: Final = 1_500
 
 _FULL: Final = (1 << DAY_S) - 1
 _EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
 _LAST_DAY: Final = END_TIME_S // DAY_S - 1
-_DAYS_KEPT: Final = 32  # of one exclusion, at most 11 KB each
+_DAYS_KEPT: Final = 32  # cached day masks per exclusion, at most 11 KB each
 _KINDS_KEPT: Final = 32
-_FULL_KINDS_KEPT: Final = 4_096  # of days that are excluded whole, which share one mask
-_LOCAL_DAYS_KEPT: Final = 4_096  # whose kinds a calendar remembers
+_FULL_KINDS_KEPT: Final = 4_096  # cached kinds of fully excluded days, which share one mask
+_LOCAL_DAYS_KEPT: Final = 4_096  # local days whose kind a calendar caches
 _COMPILED_MAX: Final = 128
 
-# Kinds of local days that no weekday has.
+# Days of the same kind share a mask. These two kinds use weekday numbers that do not exist.
 _WHOLE: Final = (7, 0)
 _CLEAR: Final = (8, 0)
 _Kind = tuple[int, tuple[int, int], tuple[int, int]]  # offset, kinds of the two local days
@@ -89,7 +89,9 @@ class CalendarRules(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Excluded instants without a gap: from one (inclusive) up to another; None: for ever."""
+    """A contiguous excluded period. `from_s` is inclusive; `to_s` is exclusive, or None
+    if endless.
+    """
 
     from_s: int
     to_s: int | None
@@ -147,14 +149,14 @@ def _check_window(window: WindowSpec, field: str) -> None:
 
 
 def exclusion_of(calendars: Sequence[CalendarRules]) -> "Exclusion":
-    """What some calendars exclude together; the same object for the same calendar objects.
+    """The union of the calendars' exclusions, cached by the identity of the calendar objects.
 
     Raises:
         BadSchedule: as `validate_calendar`.
     """
     key = tuple(map(id, calendars))
     kept = _compiled.get(key)
-    # The calendars are kept with the answer, so an identity in the key means the same object.
+    # The cached value references the calendars, so their ids cannot be reused.
     if kept is None:
         for rules in calendars:
             validate_calendar(rules)
@@ -167,10 +169,10 @@ def exclusion_of(calendars: Sequence[CalendarRules]) -> "Exclusion":
 
 
 class Exclusion:
-    """The union of some calendars. Immutable but for a memo of days, and one for who asks.
+    """The union of some calendars. It is immutable, apart from its caches.
 
     Attributes:
-        memo: answers that the planner keeps, with a bound of its own; they go with this object.
+        memo: the planner's cache for this exclusion. The planner bounds its size.
     """
 
     __slots__ = (
@@ -191,8 +193,9 @@ class Exclusion:
         self._dated: Final = tuple(one for one in self._calendars if one.has_dates)
         self.memo: dict[Hashable, int | None] = {}
         self._days: OrderedDict[int, int] = OrderedDict()  # masks of UTC days, by day
-        self._kinds: dict[tuple[_Kind | None, ...], int] = {}  # and by what they follow from
-        self._full_count = 0  # of the kinds, those of whole days
+        # masks by the day's kind in each calendar
+        self._kinds: dict[tuple[_Kind | None, ...], int] = {}
+        self._full_count = 0  # entries in `_kinds` for fully excluded days
         self._endless_from_s = END_TIME_S  # nothing is allowed from here on
 
     def excluded(self, time_s: int) -> bool:
@@ -206,7 +209,7 @@ class Exclusion:
     def next_allowed(self, time_s: int) -> int | None:
         """The first instant at or after another that is not excluded; None: there is none.
 
-        Also None after more than WALK_DAYS_MAX days that windows and expressions exclude whole.
+        It also returns None after WALK_DAYS_MAX days that windows and expressions fully exclude.
         """
         if not FIRST_TIME_S <= time_s < END_TIME_S:
             return time_s
@@ -215,7 +218,7 @@ class Exclusion:
         day, second = divmod(time_s, DAY_S)
         for _ in range(WALK_DAYS_MAX):
             mask = self._mask(day)
-            if mask is not _FULL:  # by far the most days of a long walk are
+            if mask is not _FULL:  # in a long search, nearly all days are full
                 free = (_FULL ^ mask) >> second
                 if free:
                     return day * DAY_S + second + _lowest_bit(free)
@@ -259,7 +262,7 @@ class Exclusion:
         return None
 
     def stretches(self, after_s: int, until_s: int) -> Iterator[Stretch]:
-        """The stretches that begin or go on in (after_s, until_s], in order."""
+        """The excluded stretches that overlap (after_s, until_s], in order."""
         time_s: int | None = after_s + 1
         while time_s is not None:
             from_s = self.next_excluded(time_s, until_s)
@@ -288,7 +291,7 @@ class Exclusion:
                 if None not in key:
                     self._keep_kind(key, mask)
             if mask is _FULL:
-                return mask  # a walk over many days of these keeps none of them
+                return mask  # not cached, so that a long search does not evict useful days
             self._days[day] = mask
             if len(self._days) > _DAYS_KEPT:
                 self._days.popitem(last=False)
@@ -309,11 +312,11 @@ class Exclusion:
             if more is _FULL:
                 return _FULL
             mask = mask | more if mask else more
-        return _FULL if mask == _FULL else mask  # one object for all of them
+        return _FULL if mask == _FULL else mask  # callers compare with _FULL by identity
 
 
 class _Calendar:
-    """One calendar, ready to be asked."""
+    """One calendar, compiled to bit masks."""
 
     __slots__ = (
         "_crons",
@@ -338,9 +341,9 @@ class _Calendar:
         self._starts, self._ends = _merged_days((first, last) for first, last, _ in self._spans)
         self._windows = _weekday_masks(rules.windows)
         self._crons = [(spec, _time_mask(spec)) for spec in map(parse_cron, rules.crons)]
-        self._masks = {_WHOLE: _FULL, _CLEAR: 0}  # of local days
+        self._masks = {_WHOLE: _FULL, _CLEAR: 0}  # by kind of local day
         self._has_times = bool(rules.windows or rules.crons)
-        self._kinds: dict[int, tuple[int, int]] = {}  # of local days
+        self._kinds: dict[int, tuple[int, int]] = {}  # by local day
 
     def utc_mask(self, day: int) -> int:
         """The excluded seconds of a UTC day."""
@@ -366,7 +369,7 @@ class _Calendar:
         return mask
 
     def kind_of(self, day: int) -> _Kind | None:
-        """What a UTC day's mask follows from; None: its clock is changed on that day."""
+        """The cache key that determines a UTC day's mask; None if the offset changes that day."""
         start_s = day * DAY_S
         segment = self._zone.segment_at(start_s)
         if segment.end_time_s < start_s + DAY_S:
@@ -380,7 +383,7 @@ class _Calendar:
         return offset_s, one, other
 
     def _local_kind(self, day: int) -> tuple[int, int]:
-        """Weekday and matching expressions of a local day; or what stands for all or nothing."""
+        """A local day's weekday and bit set of matching expressions, or _WHOLE or _CLEAR."""
         kind = self._kinds.get(day)
         if kind is None:
             if len(self._kinds) >= _LOCAL_DAYS_KEPT:
@@ -390,7 +393,7 @@ class _Calendar:
         return kind
 
     def _add_month_of(self, day: int) -> None:
-        """Notes the kinds of all days of a month: a walk asks for one after the other."""
+        """Computes the kinds of a whole month's days, because searches visit days in sequence."""
         today = date.fromordinal(_EPOCH_ORDINAL + day)
         length = monthrange(today.year, today.month)[1]
         first = day - today.day + 1
@@ -428,24 +431,24 @@ class _Calendar:
         at = bisect_right(self._starts, day) - 1
         return at >= 0 and day <= self._ends[at]
 
-    # A UTC day and the local days on its clock are at most one apart, hence the margins below.
+    # A UTC day overlaps local days up to one day away, hence the margins below.
 
     @property
     def has_dates(self) -> bool:
         return bool(self._starts)
 
     def full_until(self, day: int) -> int:
-        """After a full UTC day: the UTC day up to which, not including, dates exclude it all."""
+        """The next day to check after a fully excluded UTC day, skipping an excluded date range."""
         at = bisect_right(self._starts, day) - 1
         return self._ends[at] if at >= 0 and self._ends[at] >= day + 2 else day + 1
 
     def full_since(self, day: int) -> int:
-        """Before a full UTC day: the UTC day down to which, not including, dates exclude it all."""
+        """As `full_until`, but searching backwards."""
         at = bisect_right(self._starts, day - 2) - 1
         return self._starts[at] if at >= 0 and self._ends[at] >= day else day - 1
 
     def clear_until(self, day: int) -> int:
-        """After a UTC day: the first one that may hold something excluded."""
+        """The first UTC day after this one that may contain an excluded time."""
         if self._has_times:
             return day + 1
         at = bisect_right(self._ends, day - 2)

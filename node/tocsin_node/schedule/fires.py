@@ -1,4 +1,4 @@
-"""From wall-clock matches to instants: what happens where the local clock is changed.
+"""Converts matching local times to instants, and handles changes of the local clock.
 
 A zone is walked in segments of constant offset. Inside one, an instant is a matching wall time
 minus the offset. At its start the clock may have been put forward, which leaves a gap of wall times
@@ -12,11 +12,12 @@ that never happen, or back, which makes a fold of wall times that happen twice:
     shift  runs later by the length of the gap             -
     first, second, both                                    in the first pass, the second, or both
 
-Instants that meet are one. All arithmetic is on integer UTC seconds: by PEP 495 an ambiguous local
-time never equals one of another tzinfo, so aware datetimes are made for display only.
+Occurrences at the same instant merge into one. All arithmetic uses integer UTC seconds. Aware
+datetimes are only for display, because under PEP 495 an ambiguous local time never equals one with
+another tzinfo.
 
-Every step is a few matches, so no gap is long enough to stall it, and segments that cannot hold a
-result are jumped over.
+Each segment costs a few matches however long its gap is, and segments that cannot contain a result
+are skipped.
 """
 
 from collections.abc import Iterator
@@ -32,16 +33,16 @@ from tocsin_node.schedule.zone import Segment, Zone, load_zone
 GAP_RULES: Final = ("auto", "skip", "next", "shift")
 FOLD_RULES: Final = ("auto", "first", "second", "both")
 
-# A longer gap is a change of the date line: the day itself is gone, not delayed.
+# A longer gap is a move across the date line, where the day is skipped and not delayed.
 AUTO_GAP_S_MAX: Final = 3 * 3600
 
-# No occurrence lies outside; both in UTC seconds.
+# The supported range of occurrences, in UTC seconds.
 FIRST_TIME_S: Final = 0
 END_TIME_S: Final = int(datetime.fromisoformat(f"{LAST_YEAR + 1}-01-01T00:00:00+00:00").timestamp())
 
-# A schedule whose times all fall into gaps under "skip" (the second Sunday of March at 02:30 in New
-# York) loses one segment a year; after this many it is taken to have no next occurrence. History
-# knows no rule that lost a yearly time for longer and then stopped.
+# A schedule whose times all fall into skipped gaps (the second Sunday of March at 02:30 in New
+# York) never matches. After this many segments it counts as having no next occurrence. No
+# historical zone rule skipped a yearly time for longer and then changed.
 _LOST_SEGMENTS_MAX: Final = 48
 
 _MEMO_ENTRIES: Final = 32_768
@@ -97,10 +98,10 @@ def check_rules(gap: str, fold: str) -> None:
 def memoised_next_s(  # noqa: PLR0917 -- asked so often that names would cost
     expr: str, tz: str, after_s: int, gap: str, fold: str, rules: str = ""
 ) -> int | None:
-    """`next_s` by text. At midnight 300,000 jobs ask the same few questions; this answers them.
+    """A cached `next_s`, keyed by text, because many jobs make the same query at the same time.
 
-    The zone database cannot change under the cache: the installed one needs a new process for that,
-    and what is kept of another release is named by it.
+    The cache cannot go stale: the installed zone database changes only with a new process, and the
+    rules of other releases are identified by `rules`.
     """
     return next_s(parse_cron(expr), load_zone(tz, rules), after_s, gap, fold)
 
@@ -109,8 +110,8 @@ def next_s(spec: CronSpec, zone: Zone, after_s: int, gap: str, fold: str) -> int
     """The first occurrence strictly after an instant; both in UTC seconds.
 
     Returns:
-        The instant, or None if there is none before END_TIME_S, or if the next 48 segments lose
-        every one of the times to gaps.
+        The instant; None if there is none before END_TIME_S, or if gaps swallow every match in the
+        next 48 segments.
     """
     fold_rule = resolve_fold(spec, fold)
     first_s = max(after_s + 1, FIRST_TIME_S)  # The earliest instant that is still of interest.
@@ -152,14 +153,14 @@ def next_s(spec: CronSpec, zone: Zone, after_s: int, gap: str, fold: str) -> int
 
 
 def iterate_s(spec: CronSpec, zone: Zone, after_s: int, gap: str, fold: str) -> Iterator[int]:
-    """What `next_s` gives when each result is fed back, at half the cost."""
+    """Yields the successive results of `next_s`, at half the cost of calling it repeatedly."""
     time_s = next_s(spec, zone, after_s, gap, fold)
     while time_s is not None:
         yield time_s
         segment = zone.segment_at(time_s)
         offset_s = segment.offset_s
-        # No clock change moves the clock by more than a day, so between the days around two of
-        # them occurrences are plain matches.
+        # No clock change exceeds a day, so more than a day from both ends of a segment, gaps and
+        # folds need no handling.
         quiet_start_s, quiet_end_s = segment.start_time_s + DAY_S, segment.end_time_s - DAY_S
         while quiet_start_s <= time_s < quiet_end_s:
             match = wall_at_or_after(spec, time_s + 1 + offset_s)
@@ -187,7 +188,7 @@ def resolve_fold(spec: CronSpec, fold: str) -> str:
 
 
 def _moved_from_gap(spec: CronSpec, segment: Segment, first_s: int, rule: str) -> int | None:
-    """The first run, not before first_s, of the times missing at the start of a segment."""
+    """The first instant from `first_s` on to which a match in the segment's gap is moved."""
     low = segment.start_time_s + segment.offset_before_s
     high = segment.start_time_s + segment.offset_s
     if rule == "next" and segment.start_time_s >= first_s:

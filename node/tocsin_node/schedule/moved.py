@@ -1,7 +1,7 @@
-"""What becomes of a schedule when the rules of its zone change: which local times are decided.
+"""Replans a schedule after its zone's rules change, so that no local time is lost or repeated.
 
-Owns the comparison by local time. A fixed-time cron schedule names local times; the old rules and
-the new ones give each of them an instant, or none. At the mark M, up to which everything is decided
+A fixed-time cron schedule names local times. The old and the new rules each map a local time to an
+instant, or to none. With M as the job's mark, up to which all occurrences are decided:
 
     old instant    new instant    the local time
     up to M        up to M        is over
@@ -9,9 +9,9 @@ the new ones give each of them an instant, or none. At the mark M, up to which e
     after M        after M        comes at its new instant; if that has passed meanwhile, late
     after M        up to M        comes late, in the seconds right after M (`late_s`)
 
-A local time that the old rules skipped counts as decided when its gap is behind. Interval-like
-schedules, and those that run in both passes, name instants rather than local times, and go on from
-M by the new rules; so does one with more than `TIMES_MAX` local times between the two clocks.
+A local time that the old rules skipped counts as decided once its gap has passed. Interval-like
+schedules, and those that run in both passes of a fold, simply continue from M under the new rules.
+So does a schedule with more than `TIMES_MAX` local times to compare.
 """
 
 from collections.abc import Iterator
@@ -24,15 +24,15 @@ from tocsin_node.schedule.wall import DAY_S, wall_at_or_after
 from tocsin_node.schedule.zone import Segment, Zone
 
 TIMES_MAX: Final = 200
-_AROUND_S: Final = 2 * DAY_S  # of a mark: offsets are less than a day apart, and a gap is a day
+_AROUND_S: Final = 2 * DAY_S  # window on each side of the mark; offsets and gaps are at most a day
 
 
 class Moved(NamedTuple):
-    """What is left over of a schedule that goes on from a mark by other rules; in UTC seconds."""
+    """The corrections, in UTC seconds, for a schedule that continues under new zone rules."""
 
-    decided_s: tuple[int, ...]  # new instants that are no occurrences
-    late_s: tuple[int, ...]  # occurrences in place of new instants that have passed
-    met: bool = False  # there was something to compare
+    decided_s: tuple[int, ...]  # new instants to suppress, as their local time was decided
+    late_s: tuple[int, ...]  # extra occurrences for new instants that are before the mark
+    met: bool = False  # whether this change of rules needs a correction
 
 
 def moved(
@@ -47,7 +47,7 @@ def moved(
     """Compares the local times of a schedule around a mark, by old rules and by new ones.
 
     Args:
-        decided_s, late_s: what an earlier change has left over.
+        decided_s, late_s: the corrections left by an earlier change of rules.
     """
     late = [time_s for time_s in late_s if time_s > mark_s]
     if spec.kind != "cron" or not FIRST_TIME_S < mark_s < END_TIME_S - 3 * DAY_S:
@@ -69,8 +69,8 @@ def moved(
         new_s, happens = after.instant(wall_s)
         if happens and not _within(spec, new_s):
             continue
-        # One that the new rules skip is noted at its gap, for rules that follow before the next
-        # fire.
+        # A decided time that the new rules skip is recorded at its gap, in case the rules change
+        # again before the next fire.
         if old_s <= mark_s or old_s in decided_s:
             if new_s > mark_s:
                 done.add(new_s)
@@ -93,7 +93,7 @@ def first_difference_s(old: Zone, new: Zone, after_s: int, until_s: int) -> int 
 
 
 class _Clock:
-    """What a schedule's local times are by the rules of one zone, around a mark."""
+    """Maps a schedule's local times near a mark to instants, under one version of a zone."""
 
     def __init__(self, cron: CronSpec, zone: Zone, mark_s: int, gap: str, fold: str) -> None:
         self._cron, self._gap = cron, gap
@@ -105,7 +105,7 @@ class _Clock:
             time_s = self.segments[-1].end_time_s
 
     def instant(self, wall_s: int) -> tuple[int, bool]:
-        """When a local time is, and whether it is at all; if not, when its gap is."""
+        """A local time's instant and True; or, if it is skipped, its gap's start and False."""
         for segment in self.segments:
             start_s, before_s, offset_s, end_s, after_s = segment
             gap_s = start_s + before_s
@@ -126,13 +126,13 @@ class _Clock:
 def _walls(
     cron: CronSpec, before: _Clock, after: _Clock, mark_s: int, decided_s: int
 ) -> list[int] | None:
-    """The local times that one of the clocks may put before the mark, and the other one after it.
+    """The matching local times that the old and new rules may put on opposite sides of the mark.
 
     Args:
-        decided_s: the newest instant by the clock before that is decided.
+        decided_s: the latest decided instant under the old rules.
 
     Returns:
-        None if they are more than `TIMES_MAX`.
+        None if there are more than `TIMES_MAX`.
     """
     offsets = [
         offset_s
@@ -140,7 +140,7 @@ def _walls(
         for offset_s in _offsets(segment, mark_s)
     ]
     least_s, most_s = min(offsets), max(offsets)
-    # And those that are open and have the new instant of one that is decided, as gaps give it.
+    # Also include undecided times that a gap may map to the same new instant as a decided one.
     high_s = decided_s + most_s - least_s + most_s
     found: list[int] = []
     wall_s = wall_at_or_after(cron, mark_s + least_s)

@@ -1,9 +1,9 @@
 """All schedules of one job as one ascending sequence of nominal times.
 
-Schedules that meet at one second are one occurrence. Questions and answers are integer UTC
-milliseconds, and every nominal time is a whole second. Finding the next time, or the newest one of
-a long outage, does not depend on how many were missed in between; only counting does, and it is
-bounded by its limit. Jitter, misfire, exclusions and `max_runs` belong to the caller.
+Schedules that match the same second give one occurrence. Arguments and results are integer UTC
+milliseconds, and every nominal time is a whole second. Finding the next occurrence, or the latest
+one in a long outage, does not depend on how many were missed. Counting does, and has a limit. The
+caller handles jitter, misfires, exclusions and `max_runs`.
 
     kind   occurrences
     cron   every match of the expression in its zone, under its rules for clock changes
@@ -11,11 +11,11 @@ bounded by its limit. Jitter, misfire, exclusions and `max_runs` belong to the c
            start the job's creation, which is not
     at     one, at_time_ms
 
-A schedule that was replanned by new rules of its zone (moved.py) names instants that are no
-occurrences any more, `decided_s`, and others that are, `late_s`.
+After a change of zone rules (moved.py), a schedule suppresses the instants in `decided_s` and adds
+those in `late_s`.
 
-A start or end that is given bounds them all, both inclusive. Fractions of a second: the creation
-and `at` are cut to their second, a start counts from the next whole one (nothing fires before it).
+An optional start and end bound all kinds, inclusively. The creation time and `at` are rounded down
+to a second. A start is rounded up, so that nothing fires before it.
 """
 
 from bisect import bisect_right
@@ -43,10 +43,10 @@ from tocsin_node.schedule.zone import Zone, load_zone
 KINDS: Final = ("cron", "every", "at")
 EVERY_MS_MIN: Final = 1_000
 
-# Jobs with equal schedules share one timetable, so this many different ones are kept.
+# Size of the cache through which jobs with equal schedules share a timetable.
 _SHARED_TIMETABLES: Final = 8_192
 
-# The first stretch that the search for the newest occurrence looks back, and how it grows.
+# The initial span of the backward search for the latest occurrence, and its growth factor.
 _LOOK_BACK_S: Final = 64
 _LOOK_BACK_GROWTH: Final = 16
 
@@ -78,7 +78,7 @@ class ScheduleSpec(Protocol):
 
 
 def rules_of(spec: ScheduleSpec) -> str:
-    """The release that brought the rules of its zone, see `zone.keep_rules`."""
+    """The tzdata release whose rules the schedule uses; see `zone.keep_rules`."""
     rules: str = getattr(spec, "rules", "")
     return rules
 
@@ -86,8 +86,8 @@ def rules_of(spec: ScheduleSpec) -> str:
 def validate_schedule(spec: ScheduleSpec) -> None:
     """Refuses a schedule that cannot be evaluated.
 
-    An empty zone is refused here; that it means UTC is the caller's decision. An `at` in the past
-    and an end in the past are allowed: what they mean depends on the clock.
+    An empty zone is an error, so the caller must apply any default. An `at` or an end in the past
+    is allowed, because this module has no clock.
 
     Raises:
         BadSchedule: BAD_CRON, BAD_TIME_ZONE or FIELD_INVALID, naming the field of the spec (or of
@@ -140,11 +140,11 @@ class Timetable:
         self, sources: Sequence["_Source"], zone: Zone, late_ms: frozenset[int] = frozenset()
     ) -> None:
         """Internal; use `build`."""
-        self.late_ms: Final = late_ms  # occurrences that are late whenever they are noticed
+        self.late_ms: Final = late_ms  # occurrences that always count as late
         self._sources: Final = tuple(sources)
         self._zone: Final = zone
-        # At midnight every job with this timetable asks the same question, and its answer holds
-        # for all instants from the one that was asked about until it is reached.
+        # Cache the last answer, which is valid from `_asked_s` to `_until_s`. All jobs that share
+        # this timetable make the same query when they fire.
         self._asked_s = self._until_s = 0
         self._answer_ms: int | None = None
 
@@ -256,7 +256,7 @@ class _Parts(NamedTuple):
     late_s: tuple[int, ...] = ()
 
 
-# What callers may leave out: most know nothing of rules that change.
+# Optional attributes, which only schedules that track changes of zone rules have.
 _REPLANNED: Final = ("rules", "decided_s", "late_s")
 _written: Final[Callable[[ScheduleSpec], tuple[object, ...]]] = attrgetter(
     *(field for field in _Parts._fields if field not in _REPLANNED)
@@ -292,7 +292,7 @@ def _source(part: _Parts, anchor_s: int) -> "_Source":
     if part.kind == "every":
         every_s = part.every_ms // 1000
         return _Every(anchor_s + every_s if start_ms is None else start_s, every_s, end_s)
-    # The start is cut like the instant itself: at 12:00:00.5 with the same start does happen.
+    # Round the start down like `at`, so that 12:00:00.5 with the same start still fires.
     at_s = part.at_time_ms // 1000
     happens = (start_ms is None or start_ms // 1000 <= at_s) and at_s <= end_s
     return _Every(at_s, 1, at_s if happens else at_s - 1)
@@ -308,19 +308,19 @@ class _Cron:
         self._start_s, self._end_s = start_s, end_s
 
     def next_s(self, after_s: int) -> int | None:
-        """Through the memo: for questions that other jobs ask as well."""
+        """Uses the shared cache, because other jobs are likely to make the same query."""
         after_s = max(after_s, self._start_s - 1)
         time_s = memoised_next_s(self._expr, self._tz, after_s, self._gap, self._fold, self._rules)
         return None if time_s is None or time_s > self._end_s else time_s
 
     def iterate_s(self, after_s: int) -> Iterator[int]:
-        """All after an instant, in order; past the memo."""
+        """All occurrences after an instant, in order. It bypasses the cache."""
         after_s = max(after_s, self._start_s - 1)
         walk = iterate_s(self._spec, self._zone, after_s, self._gap, self._fold)
         return takewhile(self._end_s.__ge__, walk)
 
     def latest_s(self, after_s: int, until_s: int) -> int | None:
-        """The newest in (after_s, until_s]: looks back ever further, then bisects."""
+        """The latest in (after_s, until_s]: searches back in growing spans, then bisects."""
         low, high = max(after_s, self._start_s - 1), min(until_s, self._end_s)
         until_s = high
         span = _LOOK_BACK_S
@@ -346,7 +346,7 @@ class _Cron:
         return newest
 
     def _probe_s(self, after_s: int) -> int | None:
-        """Past the memo: for questions that nobody repeats."""
+        """Bypasses the cache, because these queries are not repeated."""
         return next_s(self._spec, self._zone, after_s, self._gap, self._fold)
 
 
@@ -379,7 +379,7 @@ class _Every:
 
 
 class _Without:
-    """A cron schedule but for some of its instants, which are few (moved.TIMES_MAX)."""
+    """A cron schedule with a few instants suppressed (at most moved.TIMES_MAX)."""
 
     __slots__ = ("_cron", "_not_s")
 
@@ -403,7 +403,7 @@ class _Without:
 
 
 class _Listed:
-    """Given instants, in order."""
+    """An explicit, sorted list of instants."""
 
     __slots__ = ("_times_s",)
 

@@ -161,7 +161,7 @@ def _month_shape(year: int, month: int) -> tuple[int, int]:
 
 
 def _weekday_days() -> tuple[tuple[int, ...], ...]:
-    """For each weekday of the first, and each set of weekdays as a mask, the days of 31."""
+    """Day masks for a 31-day month, indexed by the weekday of the 1st and a weekday mask."""
     return tuple(
         tuple(
             sum(1 << day for day in range(1, 32) if mask >> (first + day - 1) % 7 & 1)

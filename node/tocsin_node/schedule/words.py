@@ -1,8 +1,8 @@
 """Schedules for people: previews with notes on clock changes, a sentence, and warnings.
 
-Nothing here decides when a job runs; it explains what `timetable` and `fires` decided. A sentence
-must be complete: two expressions that match different times never read alike. Whether an expression
-is interval-like, which matters only where the clock is changed, is left to notes and warnings.
+This module only explains the results of `timetable` and `fires`. Two expressions that match
+different times never get the same description. Whether an expression is interval-like matters only
+at clock changes, so that is left to the notes and warnings.
 """
 
 import re
@@ -328,7 +328,7 @@ def _days(cron: CronSpec) -> str:
         )
         return f"on {ordinals}{of_months}"
     week = [weekday for weekday in (1, 2, 3, 4, 5, 6, 0) if weekday in cron.weekdays]
-    # As people count it the week starts on Monday; positions make Friday to Sunday a run.
+    # Start the week on Monday, so that Friday to Sunday is shown as a range.
     names = _names((*_WEEKDAYS[1:], _WEEKDAYS[0]), [(weekday - 1) % 7 for weekday in week])
     weekdays = f"every {names}{in_months}"
     return f"{days}, and also {weekdays}" if cron.days_restricted else weekdays
@@ -384,7 +384,7 @@ def _join(parts: Sequence[str]) -> str:
 
 
 def _even_step(values: Sequence[int], size: int) -> int | None:
-    """n if the values are every n-th from 0 and n divides the field, so that the rhythm holds."""
+    """The step n if the values are 0, n, 2n, ... and n divides the field's size; else None."""
     step, rest = divmod(size, len(values))
     return step if rest == 0 and len(values) > 1 and values == tuple(range(0, size, step)) else None
 

@@ -1,10 +1,9 @@
 """Time zones from the packaged database only, seen as stretches of constant offset.
 
-The operating system's copy of the zone database differs from node to node and by release, so it is
-never read: keys and rules come from the pinned `tzdata` package, or, of another release than the
-installed one, from those that the cluster has kept (`keep_rules`). Offsets are asked of `zoneinfo`,
-the standard library's reader; a transition is found by sampling the local clock and bisecting,
-which needs no second reader of the file format. Instants are integer UTC seconds.
+The operating system's zone database differs between nodes, so it is never read. Rules come from the
+pinned `tzdata` package or, for other releases, from the copies that the cluster stores
+(`keep_rules`). Offsets come from `zoneinfo`. Transitions are found by sampling and bisecting, which
+avoids a second parser of the file format. Instants are integer UTC seconds.
 """
 
 import importlib
@@ -37,8 +36,8 @@ _kept: dict[tuple[str, str], bytes] = {}  # by key and release
 class Segment(NamedTuple):
     """A stretch of constant offset, from its start (inclusive) to its end (exclusive).
 
-    Where the neighbouring year holds no change the boundary is drawn without one: the offsets on
-    its two sides are equal.
+    If the neighbouring year has no transition, the segment gets an artificial boundary with the
+    same offset on both sides.
     """
 
     start_time_s: int
@@ -92,9 +91,9 @@ def packaged_rules(key: str) -> bytes:
 
 
 def keep_rules(key: str, release: str, data: bytes) -> None:
-    """Makes the rules of a zone known that a release brought, for `load_zone`.
+    """Registers a zone's rules from a tzdata release, for `load_zone`.
 
-    They are facts, so several clusters in one process may share them.
+    A release's rules are the same everywhere, so several clusters in one process can share them.
     """
     if _kept.get((key, release)) != data:
         _kept[key, release] = data
@@ -106,8 +105,8 @@ def load_zone(key: str, rules: str = "") -> "Zone":
     """The zone of a database key, shared between callers.
 
     Args:
-        rules: the release that brought its rules, see `keep_rules`; "", or one that was not kept:
-            the installed one.
+        rules: the tzdata release to use; see `keep_rules`. If it is empty or not registered, the
+            installed release is used.
 
     Raises:
         BadSchedule: BAD_TIME_ZONE for anything but an exact key of the package, so also for

@@ -34,7 +34,7 @@ CA_DAYS = 3650
 RENEW_AFTER = 0.8  # of a certificate's lifetime
 # Hosts whose clocks differ a little accept a certificate made a moment ago.
 BACKDATED = datetime.timedelta(minutes=5)
-# From then on every start says so.
+# A node logs a warning at startup if its certificate expires within this time.
 EXPIRY_NOTICE = datetime.timedelta(days=30)
 
 CA_CERT = "ca.crt"
@@ -57,7 +57,7 @@ class TlsFiles:
 
 @dataclass(frozen=True)
 class NodeName:
-    """Which node of which cluster a certificate speaks for."""
+    """The cluster and node that a certificate identifies."""
 
     cluster_id: str
     node_id: str
@@ -427,7 +427,7 @@ def _hosts(certificate: x509.Certificate) -> list[str]:
 
 
 def peer_name(der: bytes) -> NodeName | None:
-    """Whom a peer's certificate (DER, its chain already verified) names; None if not one node."""
+    """The node that a verified DER certificate names; None unless it names exactly one."""
     try:
         found = _names(x509.load_der_x509_certificate(der))
     except ValueError:
@@ -436,7 +436,7 @@ def peer_name(der: bytes) -> NodeName | None:
 
 
 def contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """TLS 1.3 for the listening and for the calling side; each demands the other's certificate.
+    """The server and client TLS 1.3 contexts. Each requires the other end's certificate.
 
     Raises:
         CertificateError: the files cannot be loaded, or the key does not fit the certificate.
@@ -444,7 +444,7 @@ def contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     try:
         listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         calling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        # Names of hosts say nothing here: the URI is compared after the handshake.
+        # Peers are identified by the certificate's URI, which is checked after the handshake.
         calling.check_hostname = False
         for context in (listening, calling):
             context.minimum_version = ssl.TLSVersion.TLSv1_3
