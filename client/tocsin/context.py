@@ -171,7 +171,7 @@ class Context:
             await asyncio.wrap_future(self._save(data))
 
     def _save(self, data: bytes) -> concurrent.futures.Future[None]:
-        text: object = data  # types alone do not keep it out
+        text: object = data  # untyped callers may pass a str
         if isinstance(text, str):
             raise TypeError("the checkpoint must be bytes, not text: use text.encode()")
         if len(data) > CHECKPOINT_BYTES_MAX:
@@ -238,9 +238,9 @@ class Context:
 
 
 class _Asked:
-    """A field that `partly` has left out: most handlers never need it.
+    """A descriptor that reads a context field on first use, as most handlers never need it.
 
-    A context that has a value of its own is read without a call of this.
+    It is a non-data descriptor, so a value in the instance's `__dict__` takes precedence.
     """
 
     def __init__(self, name: str) -> None:
@@ -259,44 +259,44 @@ for _field in fields(Context):
 
 
 def partly(control: Control, run: str, known: dict[str, object]) -> Context:
-    """A context of which all else is asked of its control when it is first read.
+    """Builds a context whose other fields are read from `control` on first use.
 
-    Faster than to make one by its fields, each of which a frozen value sets by a call of its own.
+    This is faster than the frozen dataclass's constructor, which makes a call per field.
 
     Args:
-        known: fields whose values are at hand: `attempt`, `fencing_token`, and any others.
+        known: fields that are already known, including `attempt` and `fencing_token`.
     """
     context = object.__new__(Context)
     values = context.__dict__
-    values |= known  # first, since then it is copied as a whole
+    values |= known  # first, because copying into an empty dict is faster
     values["control"] = control
     values["run"] = run
     return context
 
 
-# Makes it the `current()` context of all that runs in this copy of the context variables.
+# Sets the `current()` context in the calling copy of the context variables.
 enter: Callable[[Context], object] = _current.set
 
 
-# Held for a moment, while the stop switch of any attempt changes: to make a lock for each takes
-# longer than all of them wait for this one. The collector may call for it while it is held.
+# Guards the stop state of every `Control`. It is held briefly, so one shared lock is cheaper than
+# one per attempt. It is reentrant, because a finalizer may need it while it is held.
 _switching = threading.RLock()
 
 
 def _new_lock() -> None:
-    """In a forked process nobody is left who would let go of it."""
-    global _switching  # noqa: PLW0603 - it belongs to the process
+    """Replaces the lock after a fork, because the thread that held it is gone."""
+    global _switching  # noqa: PLW0603 - one lock per process
     _switching = threading.RLock()
 
 
-if hasattr(os, "register_at_fork"):  # not where processes cannot be forked
+if hasattr(os, "register_at_fork"):  # missing on platforms without fork
     os.register_at_fork(after_in_child=_new_lock)
 
 
 class Control:
-    """The stop switch of one attempt, shared by the handler and the worker.
+    """The stop state of one attempt, shared by the handler and the worker.
 
-    By itself it knows no time and saves nothing: who makes one for a real attempt says how.
+    This base class has no deadline and cannot save checkpoints. Subclasses add both.
     """
 
     __slots__ = ("_callbacks", "_cause", "progress")
@@ -316,7 +316,7 @@ class Control:
         return float("inf")
 
     def save(self, data: bytes) -> concurrent.futures.Future[None]:
-        """Hands a checkpoint to the session; the future is done when the leader has it."""
+        """Passes a checkpoint to the session. The future is done when the leader has stored it."""
         raise RuntimeError("cannot save a checkpoint: this context has no session")
 
     def secret(self, namespace: str, name: str) -> str:
@@ -337,21 +337,21 @@ class Control:
         """Adds to the attempt's log. Output that is `in_report` is uploaded only if necessary."""
 
     def field(self, name: str) -> object:
-        """A field of the context that `partly` has left out."""
+        """Computes a context field on its first use; see `partly`."""
         raise AttributeError(f"Context has no attribute {name!r}")
 
     def overdue(self) -> ControlFlow | None:
-        """Why the attempt must stop by the time alone, or None.
+        """The reason to stop if a deadline has passed, or None.
 
-        Asked on each check, so that a process that was frozen learns it before it goes on.
+        Every check calls it, so that a process that was frozen stops before it does more work.
         """
         return None
 
     def stop(self, cause: ControlFlow) -> bool:
-        """Asks the attempt to stop. Returns whether that is news.
+        """Asks the attempt to stop. Returns whether this call changed the cause.
 
-        The first cause counts, but a lost lease takes the place of any other: until then there was
-        time to stop in good order, now there is none.
+        The first cause wins, except that a lost lease replaces any other, because it leaves no time
+        for a graceful stop.
         """
         with _switching:
             if isinstance(self._cause, LeaseLost):
@@ -391,7 +391,7 @@ def _hex(text: str, size: int) -> str:
 
 
 def _call(callback: Callable[[ControlFlow], None], cause: ControlFlow) -> None:
-    """A callback that fails must not keep the others, or the worker's session, from going on."""
+    """Calls a stop callback. A failure is logged, so that other callbacks still run."""
     try:
         callback(cause)
     except Exception:

@@ -38,7 +38,7 @@ __all__ = [
     "write_file",
 ]
 
-FENCING_TOKEN_HEADER = "Tocsin-Fencing-Token"  # noqa: S105 - the name of one, and no secret
+FENCING_TOKEN_HEADER = "Tocsin-Fencing-Token"  # noqa: S105 - a header name, not a secret
 IDEMPOTENCY_KEY_HEADER = "Idempotency-Key"
 RUN_HEADER = "Tocsin-Run"
 ATTEMPT_HEADER = "Tocsin-Attempt"
@@ -231,7 +231,7 @@ def write_file(path: str | Path, data: bytes, *, token: int) -> None:
         if token < seen:
             raise _lost(token, str(target))
         if token > seen:
-            # Before the data: once a token has begun to write, lower ones are out.
+            # Record the token first, so that lower tokens are rejected even if this write fails.
             os.pwrite(fence, b"%020d\n" % token, 0)
             files.sync(fence)
             if seen == 0:
@@ -251,7 +251,7 @@ def _locked(path: Path) -> Iterator[int]:
 
 
 def _replace(target: Path, data: bytes) -> None:
-    """Writes beside the file and renames, so that readers find the old or the new one."""
+    """Replaces a file atomically, by writing a temporary file beside it and renaming that."""
     name = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
     mode = target.stat().st_mode & 0o7777 if target.exists() else None
     # A new file gets its mode from the umask.

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Cluster", "HandlerError", "HandlerRun", "run_handler"]
 
-NOW = datetime(2027, 1, 1, tzinfo=UTC)  # what the clock of a cluster says at first
-PATIENCE = 10.0  # real seconds that handlers may take at one instant
+NOW = datetime(2027, 1, 1, tzinfo=UTC)  # a cluster's initial time
+PATIENCE = 10.0  # real seconds that handlers may take before the clock advances
 CLOSE_WITHIN = 2.0  # real seconds for handlers to stop when the cluster is closed
 
 _T = TypeVar("_T")
@@ -205,14 +205,14 @@ def run_handler(
 
 
 class _Recording(Control):
-    """Keeps what a handler says of itself."""
+    """Records a handler's progress and checkpoints."""
 
     def __init__(self, progress: list[float], checkpoints: list[bytes], seconds: float) -> None:
         self._said = progress
         self._checkpoints = checkpoints
         self._seconds = seconds
         super().__init__()
-        progress.clear()  # of what the attribute began with
+        progress.clear()  # drop the initial 0.0 that `Control.__init__` set
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "progress":
@@ -333,7 +333,7 @@ class Cluster:
     ) -> None:
         for _, session, _ in self._served:
             session.abort()
-        # The loop is left free meanwhile, so that its handlers can stop.
+        # Wait without blocking the loop, so that async handlers can stop.
         futures = [asyncio.wrap_future(future) for _, _, future in self._served]
         if futures:
             await asyncio.wait(futures, timeout=CLOSE_WITHIN)
@@ -420,7 +420,7 @@ class Cluster:
             await self.client.get_job(parent)
         return found[::-1]
 
-    # What goes wrong
+    # Faults
 
     async def kill_leader(self) -> str:
         """Kills the leader, and returns its node ID once the workers have found a new one.
@@ -458,7 +458,7 @@ class Cluster:
         )
 
     async def _welcomed(self, session: ShardSessions, welcomes: int) -> None:
-        """Returns once a leader has taken the worker in again; raises what it refuses it for."""
+        """Waits until a leader accepts the worker again, and raises its error if one rejects it."""
         running = next(future for _, other, future in self._served if other is session)
         await self._call(
             lambda embedded: embedded.until(lambda: session.welcomes > welcomes or running.done())

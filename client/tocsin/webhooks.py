@@ -85,7 +85,7 @@ def verify(
     except KeyError as missing:
         raise BadSignature(f"the header {missing.args[0]} is missing") from None
     expected = f"v1,{_signature(secret, message_id, timestamp, body)}".encode()
-    # All are compared, whichever fits: a sender may sign with an old and a new secret.
+    # Compare every signature, because a sender may sign with both an old and a new secret.
     fits = [hmac.compare_digest(expected, each.encode("utf-8", "replace")) for each in signatures]
     if not any(fits):
         raise BadSignature("the signature does not match the secret and body")
@@ -103,7 +103,7 @@ def _signature(secret: str, message_id: str, timestamp: str, body: bytes) -> str
 
 
 def key_of(secret: str) -> bytes:
-    """The bytes that a secret stands for. Raises ValueError."""
+    """Decodes a secret to its signing key. Raises ValueError if it is invalid or too short."""
     if secret.startswith(_ENCODED):
         try:
             key = base64.b64decode(secret.removeprefix(_ENCODED), validate=True)

@@ -33,7 +33,7 @@ from tocsin.workers.notify_payload import (
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Some 30 hours: a receiver that is broken on a Friday evening still hears of it.
+# Retries for about 30 hours, so that a notification survives a long outage of its receiver.
 ATTEMPTS = 40
 INITIAL_BACKOFF = timedelta(seconds=5)
 MAX_BACKOFF = timedelta(hours=1)
@@ -193,7 +193,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
 
 
 def _sender_needs(job: Job) -> str:
-    """The options of `tocsin worker notify` without which it cannot deliver this."""
+    """The options that `tocsin worker notify` needs to deliver this subscription."""
     target = _read(job)
     if target is None:
         return ""
@@ -423,7 +423,7 @@ def _target(job: Job) -> str:
 
 
 def _read(job: Job) -> NotifyPayload | None:
-    """Where the events go; None for a handler of somebody's own, and for what cannot be read."""
+    """A subscription's destination. None for a custom handler or an invalid payload."""
     try:
         return NotifyPayload.from_json_bytes(job.payload) if job.handler == HANDLER else None
     except (NotifyPayloadError, TypeError):

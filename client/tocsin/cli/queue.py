@@ -1,6 +1,6 @@
-"""`tocsin queue` and `tocsin namespace`: limits and pauses, the same for both.
+"""`tocsin queue` and `tocsin namespace`: limits and pauses.
 
-The commands are made once and belong to either group; what a name stands for is all that differs.
+Both groups have the same commands, which `_add_commands` builds for each.
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
                     before.max_concurrent_runs if max_concurrent is None else max_concurrent
                 ),
                 rate_limit=_rate(before.rate_limit, rate, burst),
-                # So that two who set different things at once do not undo each other.
+                # The etag keeps concurrent changes from overwriting each other.
                 etag=before.etag,
             )
             stored = client.set_queue(wanted, validate_only=dry_run)
@@ -252,7 +252,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
 
 
 def _describe(command: click.Command, text: str, *examples: str) -> None:
-    """Help that names the noun, which a docstring cannot."""
+    """Sets a command's help. A docstring cannot vary with the group's noun."""
     lines = "\n".join(f"  {example}" for example in examples)
     command.help = f"{text}\n\n\b\nExamples:\n{lines}"
 
@@ -274,7 +274,7 @@ def _rate(
 
 
 def _note_if_unused(client: Client, found: Queue) -> None:
-    """Says so of a name that no job and no worker has: perhaps it was mistyped."""
+    """Notes that no job or worker uses the name, which may be a typo."""
     if found.worker_count or found.waiting_run_count or found.held_run_count:
         return
     of_queue = found.kind is QueueKind.QUEUE

@@ -321,7 +321,7 @@ def watch(
         ):
             for changed in changes.runs:
                 if changed.state.is_final and not caught_up:
-                    continue  # over before anybody watched
+                    continue  # it ended before the watch began
                 print_change(settings, changed)
                 left = None if left is None else left - 1
                 if left == 0:
@@ -553,10 +553,10 @@ def _run_or_newest(client: Client, name: str) -> str:
 
 
 def _by_filter(names: Sequence[str], filter_: str | None, job: str) -> bool:
-    """Whether runs are meant by a filter rather than by their names.
+    """Whether the command selects runs with a filter rather than by name.
 
     Raises:
-        click.UsageError: by neither, or by both.
+        click.UsageError: both or neither were given.
     """
     if bool(names) == (filter_ is not None):
         raise click.UsageError("give either run names or --filter")
@@ -623,7 +623,7 @@ def _sweep(
 
 
 def _tell_jobs(found: WideChange) -> None:
-    """Whose runs these are, a line for each job."""
+    """Prints the number of matching runs for each job."""
     width = max((len(str(count)) for count in found.matched_jobs.values()), default=0)
     for job, count in found.matched_jobs.items():
         click.echo(f"  {count:>{width}}  {_output.safe(job)}")

@@ -1,4 +1,4 @@
-"""`tocsin cluster tzdata`: an update of the time zone database, its plan and its use."""
+"""`tocsin cluster tzdata`: shows, plans and applies updates of the time zone database."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from tocsin.types import TzdataApplied, TzdataMove, TzdataPlan, TzdataStatus
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-POLL_S = 0.2  # between two looks at a change that is waited for
-MOVES_SHOWN = 1_000  # unless told otherwise
+POLL_S = 0.2  # between checks while waiting for a change
+MOVES_SHOWN = 1_000  # the default for --limit
 
 
 @click.group()
@@ -123,13 +123,13 @@ def _waited(client: Client, done: TzdataApplied) -> TzdataApplied:
         time.sleep(POLL_S)
         now = client.tzdata_status()
         if now.change is None or now.change.id != done.change.id:
-            break  # so old by now that nothing is known of it
+            break  # the cluster no longer tracks this change
         done = replace(done, change=now.change)
     return done
 
 
 def _whole(pages: Iterator[TzdataPlan], limit: int) -> TzdataPlan:
-    """The pages as one, with at most so many moves; its token then says that there are more."""
+    """Merges the pages, up to `limit` moves. `next_page_token` is set if there are more."""
     found = next(pages)
     moves = list(found.moves)
     token = found.next_page_token

@@ -1,4 +1,4 @@
-"""`tocsin worker`: run the stock workers, list the workers that the cluster knows, drain them."""
+"""`tocsin worker`: runs the built-in workers, and lists and drains a cluster's workers."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from tocsin.types import Run, WorkerInfo
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-LOOK_EVERY_S = 0.5  # whether workers that drain have gone
-GONE_AFTER = 2  # times in a row that none of them was found
+LOOK_EVERY_S = 0.5  # between checks for drained workers
+GONE_AFTER = 2  # consecutive checks that must find none of them
 
 
 @click.group()
@@ -260,9 +260,9 @@ def _last_attempts(client: Client, workers: Sequence[str]) -> list[str]:
 def _left(
     client: Client, told: Mapping[str, WorkerInfo], timeout: timedelta | None
 ) -> list[WorkerInfo]:
-    """Those that are still there when the time is up; none once all have gone.
+    """Waits for drained workers to exit, and returns those that remain at the timeout.
 
-    One that a new leader does not know yet has not gone: so it must be missed twice.
+    A worker must be absent twice, because it may not have reconnected to a new leader yet.
     """
     ends = None if timeout is None else time.monotonic() + timeout.total_seconds()
     missed = 0
@@ -270,7 +270,7 @@ def _left(
         try:
             found = client.list_workers(with_lost=True)
         except Unavailable:
-            found = list(told.values())  # nobody can say; it is asked again
+            found = list(told.values())  # unknown, so assume they remain and retry
         here = [each for each in found if each.instance_id in told]
         missed = 0 if here else missed + 1
         if missed == GONE_AFTER:

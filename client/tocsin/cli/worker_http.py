@@ -240,7 +240,7 @@ def notify(settings: Settings, /, **options: Any) -> None:
 
 
 def _secrets(files: Mapping[str, str]) -> dict[str, str]:
-    """By name, what stands in the files, without the end of the line."""
+    """Reads each secret from its file, without surrounding whitespace."""
     found: dict[str, str] = {}
     for name, file in files.items():
         try:

@@ -27,7 +27,7 @@ from tocsin.client._trigger_stream import Triggers
 from tocsin.client._usage import UsageCalls
 from tocsin.client._workers import WorkerCalls
 
-TIMEOUT = 10.0  # seconds for a call with all its tries
+TIMEOUT = 10.0  # seconds for a call, including retries
 
 Endpoints = str | Path | Sequence[str] | None
 
@@ -74,7 +74,7 @@ class AsyncClient(
         )
         self.timeout = timeout
         self._triggers = Triggers(self._pool)
-        self._by_column = False  # whether the leader, when last heard of, read jobs so
+        self._by_column = False  # whether the last known leader accepts jobs by column
 
     async def __aenter__(self) -> Self:
         return self

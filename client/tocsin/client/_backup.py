@@ -1,7 +1,4 @@
-"""Takes a backup from one node into a file, which is there whole or not at all.
-
-Owns the file; what is in it is for the nodes to say. One piece is in memory at a time.
-"""
+"""Downloads a backup from one node to a file, atomically and one chunk at a time."""
 
 from __future__ import annotations
 
@@ -26,15 +23,15 @@ async def save(
     node_id: str,
     progress: Progress | None = None,
 ) -> Backup:
-    """Writes a backup as it comes, checks its sum, makes it durable and gives it its name.
+    """Writes a backup to a temporary file, verifies its checksum, syncs it and renames it.
 
     Args:
-        path: a file there is replaced, once the new one is whole.
-        progress: called with the bytes that have come, and all that will.
+        path: an existing file is replaced only once the new one is complete.
+        progress: called with the bytes received and the total.
 
     Raises:
-        ApiError: it did not come whole.
-        OSError: it could not be written; then there is no file, or the one that was there.
+        ApiError: the download was incomplete.
+        OSError: the file could not be written. Any existing file is unchanged.
     """
     temporary = path.with_name(path.name + ".part")
     checksum, size, index, said = hashlib.sha256(), 0, 0, b""
@@ -42,7 +39,7 @@ async def save(
     try:
         async for part in parts:
             checksum.update(part.chunk)
-            # Elsewhere, so that a slow disk does not look like a client that is gone.
+            # On a thread, so that a slow disk does not make the connection time out.
             await asyncio.to_thread(_write, fd, part.chunk)
             size += len(part.chunk)
             index, said = part.applied_index, part.sha256

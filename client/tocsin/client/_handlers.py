@@ -1,7 +1,7 @@
-"""From a function to the job that runs it: under which names workers have declared it.
+"""Maps functions to the handler names under which workers registered them, to build jobs.
 
-Filled by `Worker.add_handler`, in the process where the worker is defined; nothing is sent and
-nobody is asked. So a program that applies jobs imports the module that declares their handlers.
+`Worker.add_handler` fills this registry, which is local to the process. A program that applies jobs
+by function must therefore import the module that registers their handlers.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _FILE_WORDS = {
 
 class _Declared(NamedTuple):
     raw: bool
-    queues: Sequence[str]  # that its worker serves
+    queues: Sequence[str]  # the queues that its worker serves
 
 
 _declared: weakref.WeakKeyDictionary[Any, dict[str, _Declared]] = weakref.WeakKeyDictionary()
 
 
 class JobFields(TypedDict, total=False):
-    """What else a job that is made from a handler may say; see Job."""
+    """The other `Job` fields that `apply_job` accepts with `handler=`."""
 
     schedules: Sequence[Schedule]
     after: Sequence[After | str]
@@ -87,8 +87,8 @@ class JobFields(TypedDict, total=False):
 def declare(
     function: Callable[..., Any], name: str, *, raw: bool, queues: Sequence[str] = (DEFAULT_QUEUE,)
 ) -> None:
-    """Remembers that a worker has a function as the handler of this name."""
-    with contextlib.suppress(TypeError):  # nothing can be kept of it; jobs name it in text
+    """Records that a worker registered `function` as the handler `name`."""
+    with contextlib.suppress(TypeError):  # not weakly referenceable; jobs must use its name
         _declared.setdefault(_plain(function), {})[name] = _Declared(raw, queues)
 
 
@@ -186,7 +186,7 @@ def _check_fit(function: Callable[..., Any], name: str, args: Mapping[str, Any])
             f"args do not match the parameters of handler {name!r}: {misfit(error)}"
         ) from None
     except ValueError:
-        return  # a function that cannot be looked into
+        return  # it has no signature to check
 
 
 def _json(args: Mapping[str, Any]) -> bytes:
@@ -197,7 +197,7 @@ def _json(args: Mapping[str, Any]) -> bytes:
 
 
 def _plain(function: Any) -> Any:
-    """What can be remembered: each look at a method makes a new object of it."""
+    """The function behind a bound method, as each attribute access creates a new method object."""
     return getattr(function, "__func__", function)
 
 

@@ -40,9 +40,9 @@ from tocsin.v1 import job_pb2
 log = logging.getLogger("tocsin.client")
 
 UPDATE_TRIES = 10  # when others change the job at the same time
-BATCH_JOBS = 500  # of one ApplyJobs call,
-BATCH_BYTES = 1024 * 1024  # and about so many bytes,
-BATCHES_MAX = 4  # and so many calls at a time
+BATCH_JOBS = 500  # maximum jobs in one ApplyJobs call
+BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
+BATCHES_MAX = 4  # maximum concurrent calls
 _NEWER_FIELDS = "a setting of this job that release 0.3.0 added"
 _INPUT = "the params, args or env of a trigger"
 
@@ -267,7 +267,7 @@ class JobCalls(RunCalls):
         return results
 
     async def _apply_batch(self, batch: job_pb2.ApplyJobsRequest) -> list[JobResult]:
-        """Sends jobs by column to a node that reads them so, else as a message for each."""
+        """Sends a batch by column if the leader supports that, and else as one message per job."""
         by_column = self._by_column
         request = batch if by_column else _in_messages(batch)
         try:
@@ -277,7 +277,7 @@ class JobCalls(RunCalls):
         except InvalidArgument as error:
             if not by_column or error.field != "jobs":
                 raise
-            self._by_column = False  # an older node leads now, and has seen no jobs
+            self._by_column = False  # an older leader ignored the columns
             return await self._apply_batch(batch)
         self._by_column = response.reads_columns
         return _convert.from_job_results(response, batch.columns.names)
@@ -766,7 +766,7 @@ def _with_expression(job: Job, expr: str) -> tuple[Schedule, ...]:
 
 
 def _joined(before: JobAudit, part: JobAudit) -> JobAudit:
-    """Two parts of one job's audit as one."""
+    """Merges two consecutive pages of one job's audit."""
     return dataclasses.replace(
         before,
         through_time=part.through_time,
@@ -785,10 +785,10 @@ def _joined(before: JobAudit, part: JobAudit) -> JobAudit:
 
 
 def _batches(jobs: Iterable[Job]) -> Iterator[job_pb2.ApplyJobsRequest]:
-    """Jobs by column, in requests of a size that depends on the jobs alone."""
+    """Splits jobs into columnar requests. The same jobs always give the same batches."""
     names: list[str] = []
     payloads: list[bytes] = []
-    places: dict[bytes, int] = {}  # of definitions, in their order
+    places: dict[bytes, int] = {}  # the index of each distinct definition
     numbers: list[int] = []
     size_bytes = 0
 

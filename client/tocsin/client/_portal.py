@@ -1,4 +1,4 @@
-"""An event loop on a thread of its own, for code that has none."""
+"""Runs an event loop on a background thread, for the blocking client."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _T = TypeVar("_T")
 
 
 class Portal:
-    """An event loop on a thread of its own, to which any thread can hand work and wait for it."""
+    """An event loop on its own thread. Any thread can submit a coroutine and wait for it."""
 
     def __init__(self, closing: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._closing = closing
@@ -51,8 +51,8 @@ class Portal:
                     return
                 yield item
         finally:
-            # Once the loop has ended it has closed the iterator too; and one that was interrupted
-            # may still be on its way out.
+            # A loop that has ended has already closed the iterator. An interrupted iterator may
+            # still be running, in which case `aclose` raises RuntimeError.
             if self._loop is not None and self._pid == os.getpid():
                 with contextlib.suppress(RuntimeError):
                     self.run(iterator.aclose())
@@ -70,7 +70,7 @@ class Portal:
 
     def _running(self) -> asyncio.AbstractEventLoop:
         if self._pid != os.getpid():
-            self._forget()  # the thread stayed behind in the process that forked
+            self._forget()  # the thread does not exist in a forked child
         with self._lock:
             loop = self._loop
             if loop is None:
@@ -112,6 +112,6 @@ _portals: weakref.WeakSet[Portal] = weakref.WeakSet()
 
 @atexit.register
 def _close_portals() -> None:
-    """Ends the threads of clients that nobody closed, so that the interpreter can leave quietly."""
+    """Stops the threads of unclosed clients, so that the interpreter exits cleanly."""
     for portal in list(_portals):
         portal.close()

@@ -1,9 +1,8 @@
-"""Triggers that are outstanding at the same time share one stream to the leader of their shard.
+"""Sends concurrent triggers in batches, over one stream to the leader of their shard.
 
-A call of its own costs each side more than the run that it makes; on a stream, what has gathered
-travels together. Owns that stream alone, which is opened when there is something for it and ended
-when there has been nothing for a while. What it cannot say for certain goes on as a call of its own
-under the same request id, since `Pool.call` knows what each failure means.
+A separate RPC costs both sides more than creating the run does. The stream opens on demand and
+closes when idle. A trigger whose outcome on the stream is uncertain is retried with `Pool.call`
+under the same request ID, which handles every kind of failure.
 """
 
 from __future__ import annotations
@@ -22,28 +21,29 @@ from tocsin.v1 import job_pb2, run_pb2
 if TYPE_CHECKING:
     from tocsin._transport.channel import Pool, TriggerStream
 
-MESSAGE_TRIGGERS = 250  # of one message,
-SHARE_MIN = 100  # and if there are more, half of what waits: the next message is not kept waiting
-MESSAGE_BYTES = 1024 * 1024  # and about so many bytes,
-UNANSWERED_MAX = 4  # and so many messages that have no answer yet
-LARGE_BYTES = 256 * 1024  # no payload beyond it is accepted, which a call of its own says best
+MESSAGE_TRIGGERS = 250  # maximum triggers in one message
+# Above this, a message takes half of the queue, so that the next one can follow at once.
+SHARE_MIN = 100
+MESSAGE_BYTES = 1024 * 1024  # approximate maximum size of one message
+UNANSWERED_MAX = 4  # maximum messages in flight
+LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
 
-# What became of a trigger: its run; how it failed; None: nothing yet, as it was not sent.
+# The outcome of a trigger: its run, its failure, or None if it was not sent.
 Outcome = run_pb2.Run | Failure | None
 _Asked = tuple[job_pb2.TriggerJobRequest, "asyncio.Future[Outcome]"]
 
 
 class Triggers:
-    """Makes runs: the first by a call of its own, those that come meanwhile on the stream."""
+    """Sends a lone trigger as a single call, and concurrent ones on the stream."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._under_way = 0
         self._lines: dict[Pool, _Line] = {}
-        self._understood = True  # by the nodes, as far as is known
+        self._understood = True  # False once a node turns out not to support the stream
 
     async def trigger(self, request: job_pb2.TriggerJobRequest, *, within: float) -> run_pb2.Run:
-        """The run that a call of TriggerJob makes; raises what `Pool.call` does."""
+        """Triggers a job and returns its run. Raises the errors of `Pool.call`."""
         since = time.monotonic()
         outcome: Outcome = None
         self._under_way += 1
@@ -62,14 +62,14 @@ class Triggers:
             self._under_way -= 1
 
     async def close(self) -> None:
-        """Ends the stream; what is outstanding on it goes on in calls of its own."""
+        """Closes the streams. Their pending triggers continue as single calls."""
         lines, self._lines = self._lines, {}
         for line in lines.values():
             if line.loop is asyncio.get_running_loop():
                 await line.close()
 
     def _may_stream(self, request: job_pb2.TriggerJobRequest) -> bool:
-        """Not a repeat: a call says when it was first sent, and a stream does not."""
+        """A repeated request ID needs a single call, which carries its first send time."""
         return (
             self._understood
             and len(request.payload_override) <= LARGE_BYTES
@@ -88,7 +88,7 @@ class Triggers:
 
 
 class _Line:
-    """The stream, at one node after the other, until it has had nothing to do for a while."""
+    """The trigger stream to one shard's leader. It reconnects as needed, and ends when idle."""
 
     def __init__(
         self, pool: Pool, loop: asyncio.AbstractEventLoop, on_old_node: Callable[[], None]
@@ -98,10 +98,10 @@ class _Line:
         self._pool = pool
         self._on_old_node = on_old_node
         self._queue: deque[_Asked] = deque()
-        self._sent: dict[int, list[_Asked]] = {}  # by the number of their message
+        self._sent: dict[int, list[_Asked]] = {}  # by message number
         self._seq = 0
-        self._answered = False  # something, on the present stream
-        self._heard_time = 0.0  # when something was last answered, or first sent after that
+        self._answered = False  # the current stream has had a response
+        self._heard_time = 0.0  # the last response, or the first send after an idle period
         self._wake = asyncio.Event()
         self._retry = Retry()
         self._task = loop.create_task(self._run())
@@ -119,7 +119,7 @@ class _Line:
     def _expire(self, answer: asyncio.Future[Outcome]) -> None:
         node = self._pool.pick()
         late = Failure(node, self._pool.nodes[node], "DEADLINE_EXCEEDED")
-        # What is under way may be done yet, whatever the streams before have met.
+        # A trigger in flight may still succeed, so earlier streams' failures do not apply.
         refused = self._retry.failures if not self._sent else []
         _settle(answer, refused[-1] if refused else late)
 
@@ -140,18 +140,18 @@ class _Line:
                     return  # There is no room for a stream, which single calls do not need.
                 again = self._retry.next(failure)
                 if again is None:
-                    return  # calls of their own meet the same, and say it
+                    return  # single calls will get the same error and raise it
                 avoid = self._pool.take_hint(failure, again)
                 await asyncio.sleep(again.pause)
                 if all(answer.done() for _, answer in self._queue):
-                    return  # nobody waits any more
+                    return  # every caller has given up
         finally:
             self.over = True
             for _, answer in self._queue:
                 _settle(answer, None)
 
     async def _serve(self, node: str) -> Failure | None:
-        """Uses a stream to one node until it ends; None: there was nothing more to do."""
+        """Uses a stream to one node until it ends. Returns its failure, or None if it was idle."""
         self._answered = False
         self._heard_time = self.loop.time()
         stream = self._pool.triggers(node)
@@ -186,11 +186,11 @@ class _Line:
                     continue
                 return silent if self._sent else None
             except StreamBroken:
-                break  # whoever reads is told why
+                break  # the reader gets the cause
         return await reading
 
     def _next_message(self) -> job_pb2.StreamTriggersRequest | None:
-        """What has gathered, unless enough is under way; a stream has to answer something first."""
+        """Batches queued triggers. A new stream sends only one message until it is answered."""
         if len(self._sent) >= (UNANSWERED_MAX if self._answered else 1):
             return None
         message = job_pb2.StreamTriggersRequest(seq=self._seq + 1)
@@ -200,7 +200,7 @@ class _Line:
         while self._queue and len(asked) < most and size_bytes < MESSAGE_BYTES:
             request, answer = self._queue.popleft()
             if answer.done():
-                continue  # nobody waits any more
+                continue  # its caller has given up
             payload = request.payload_override if request.HasField("payload_override") else None
             added = message.triggers.add(
                 name=request.name, payload_override=payload, request_id=request.request_id
@@ -218,7 +218,7 @@ class _Line:
         return message
 
     async def _read(self, stream: TriggerStream) -> Failure:
-        """Tells those who wait what is answered; returns how the stream ended."""
+        """Passes results to the waiting callers, and returns the failure that ended the stream."""
         try:
             while (response := await stream.read()) is not None:
                 self._heard_time = self.loop.time()
@@ -247,14 +247,14 @@ class _Line:
             self._wake.set()
 
     def _hand_back(self, stream: TriggerStream, failure: Failure | None) -> None:
-        """What has no answer waits for the next stream if it surely was not done."""
+        """Requeues unanswered triggers if they certainly had no effect, or else fails them."""
         open_ = [asked for sent in self._sent.values() for asked in sent]
         self._sent.clear()
         if failure is None or (not self._answered and not failure.may_have_taken_effect):
             self._queue.extendleft(reversed(open_))
             return
         if failure.reason or failure.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
-            # That was said of something else, or of the stream.
+            # The error is about the stream or another trigger, so it must not be final for these.
             failure = stream.failure("UNAVAILABLE", f"the stream ended: {failure.summary()}")
         for _, answer in open_:
             _settle(answer, failure)

@@ -1,7 +1,7 @@
-"""What `trigger` and `trigger_many` return: runs as they were made, which can be waited for.
+"""The handles that `trigger` and `trigger_many` return: new runs that can be waited for.
 
-A handle holds no connection and no state of its own but the run's name, so it outlives leaders and
-reconnects; the work is the client's that made it.
+A handle holds no connection. It waits through its client by run name, so it survives reconnects and
+leader changes.
 """
 
 from __future__ import annotations
@@ -31,18 +31,17 @@ __all__ = [
 ]
 
 BATCH_TRIGGERS = 250  # of one call,
-BATCH_BYTES = 1024 * 1024  # and about so many bytes,
-BATCHES_MAX = 4  # and so many calls at a time
+BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
+BATCHES_MAX = 4  # maximum concurrent calls
 
 
 class _Handle(Run):
-    """A run as it was when it was made.
+    """A run as it was at creation, decoded on first use.
 
-    Whoever makes thousands of runs a second hardly looks at them, and to work out the fields of one
-    takes longer than all else that the client does for it. So that waits until one is read.
+    Decoding a run costs more than the rest of a trigger, and bulk callers rarely read the fields.
     """
 
-    _client: Any  # no field, nor is `_message`: neither shown nor compared
+    _client: Any  # like `_message`, not a dataclass field, so not in repr or ==
 
     @classmethod
     def _of(cls, run: _Handle, client: object) -> Self:
@@ -60,17 +59,17 @@ class _Handle(Run):
 
 
 class _Unread:
-    """A field of a handle until it is read, and all the others with it."""
+    """A descriptor that decodes all the fields of a handle when one is first read."""
 
     def __init__(self, name: str) -> None:
         self._name = name
 
     def __get__(self, handle: _Handle | None, kind: type | None = None) -> object:
         if handle is None:
-            return self  # asked of the class
+            return self  # accessed on the class
         known = vars(handle)
         message = known.get("_message")
-        if message is not None:  # else another thread was quicker
+        if message is not None:  # otherwise another thread has decoded it
             known.update(vars(_convert.from_run(message)))
             known.pop("_message", None)
         return known[self._name]
@@ -170,7 +169,7 @@ async def trigger_all(
     async def work(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse | None:
         async with turns:
             if open_:
-                return None  # nobody answers: what is left is not begun
+                return None  # a batch has failed, so send no more
             try:
                 return await send(batch)
             except ApiError as error:

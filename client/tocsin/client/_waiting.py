@@ -1,4 +1,4 @@
-"""Waiting for the ends of runs, one or many, over changes of leader.
+"""Waits for one or many runs to end, across leader changes.
 
 One watch for each job serves all of its runs that are waited for. While that watch is refused,
 silent or on a node without a leader, the runs are polled. Only the wait's own timeout, or an error
@@ -26,7 +26,7 @@ from tocsin.errors import (
 )
 from tocsin.types import Run, RunChanges, RunState
 
-PAUSE = 0.2  # seconds before a node is asked again, when none has answered within a whole call
+PAUSE = 0.2  # seconds before retrying after a call that no node answered
 POLL_FIRST_S = 0.5  # without a first message from the watch
 POLL_AFTER_S = 3.0  # without a later one; an idle watch sends a heartbeat every 2 s
 POLL_PAUSE_MAX_S = 2.0
@@ -37,7 +37,7 @@ _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
 
 
 class Source(Protocol):
-    """What is asked of a client; reads, all of them."""
+    """The client methods that waiting needs. All are reads."""
 
     _pool: Pool
 
@@ -49,10 +49,10 @@ class Source(Protocol):
 
 
 async def read(source: Source, name: str, timeout: float | None) -> Run:
-    """One run, asked for until there is an answer.
+    """Reads one run, retrying until a node answers.
 
     Raises:
-        WaitTimeout: there was none in time.
+        WaitTimeout: no node answered in time.
     """
     try:
         async with asyncio.timeout(timeout):
@@ -63,11 +63,11 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
 
 
 async def ends(source: Source, runs: Iterable[Run], timeout: float | None) -> list[Run]:
-    """The runs as they ended, in order.
+    """Waits for the runs to end, and returns their final states in the same order.
 
     Raises:
         WaitTimeout: some have not ended after `timeout` seconds.
-        NotFound: one of them is not kept any more, so it has ended.
+        NotFound: a run has ended and been evicted.
     """
     known = {run.name: run for run in runs}
     names = list(known)

@@ -1,4 +1,4 @@
-"""Turns the text of a crontab into jobs, and says of every line what became of it.
+"""Turns the text of a crontab into jobs, and reports the outcome of every line.
 
 The rule: no line changes its meaning silently. A line is imported only if Tocsin fires it when
 cron does and runs the command that cron runs; otherwise it is refused, with the reason and with

@@ -35,7 +35,7 @@ def split_stdin(raw: str) -> tuple[str, str | None]:
 
 
 def _read_percents(raw: str, start: int, *, stop: bool) -> tuple[str, int]:
-    """Text from start to the end, or to the first plain % if that stops; and the next position."""
+    """Unescapes from `start`, to the first plain % if `stop`. Also returns the next index."""
     out: list[str] = []
     escaped = False
     for position in range(start, len(raw)):

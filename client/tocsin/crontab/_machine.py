@@ -23,7 +23,7 @@ def is_zone_name(name: str) -> bool:
 
 
 def machine_zone(env: Mapping[str, str] = os.environ, etc: Path = Path("/etc")) -> str | None:
-    """The IANA name of this machine's time zone, or None if it cannot be told for certain.
+    """The IANA name of this machine's time zone, or None if it cannot be determined.
 
     TZ decides where it is set, as for every program; then the link /etc/localtime, which is what
     the C library and so cron reads; then the name in /etc/timezone.
@@ -36,7 +36,7 @@ def machine_zone(env: Mapping[str, str] = os.environ, etc: Path = Path("/etc")) 
         if linked is not None:
             return linked
     except OSError:
-        pass  # no link: a copied file does not carry its name
+        pass  # not a symlink, so the zone's name is unknown
     try:
         return _zone_or_none((etc / "timezone").read_text(encoding="utf-8").strip())
     except (OSError, UnicodeDecodeError):

@@ -12,7 +12,7 @@ from tocsin.workers.shell_payload import ShellPayload
 BLANKS = " \t"
 NO_COMMAND = ("got no command", "write the command after the time fields")
 
-# What a user of cron should know once, and not on every line.
+# Notes that are printed once per import, not for each line.
 DIFFERENCES_FROM_CRON = (
     "A command with a non-zero exit code is retried (3 attempts unless the cluster sets another "
     "default); cron never retries.",
@@ -29,7 +29,7 @@ DIFFERENCES_FROM_CRON = (
 
 
 class CrontabError(TocsinError, ValueError):
-    """An option that no line of the crontab could be imported with, such as a bad time zone."""
+    """An option is unusable for the whole crontab, such as an invalid time zone."""
 
 
 class NotACrontab(CrontabError):
@@ -42,7 +42,7 @@ class Problem:
 
     Attributes:
         line_number: from 1.
-        severity: refused, and the line is not in the plan; or warning, and it is.
+        severity: a refused line is left out of the plan; a line with a warning stays in it.
         message: what was found, and why it matters.
         fix: what to write or pass instead.
     """
@@ -122,7 +122,7 @@ class Plan:
 
 
 class Refusal(Exception):
-    """Ends the reading of one line; becomes its Problem."""
+    """Raised to refuse one line. The reader turns it into a `Problem`."""
 
     def __init__(self, message: str, fix: str) -> None:
         self.message = message

@@ -36,7 +36,7 @@ from tocsin.crontab._schedule import (
 )
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ENV_NAME, USER_NAME
 
-# What cron gives a command that the crontab does not set. HOME, LOGNAME and USER are those of the
+# cron's PATH for a crontab that sets none. HOME, LOGNAME and USER are those of the
 # user, and so the worker's own. Debian's cron has the first two folders, cronie the first four,
 # and Ubuntu's cron all of them.
 CRON_PATH = "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin:/snap/bin"
@@ -115,7 +115,7 @@ def parse_crontab(
 _LIKE_ENTRY = re.compile(r"-?(?:@[A-Za-z]+|(?:[0-9*,/~-]+[ \t]+){3})")
 _NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _ZONE_EXPECTED = "an IANA name such as Europe/Berlin or UTC"
-# Also what is left of bytes that are not UTF-8, which no payload could carry.
+# Control characters, and the surrogates that stand for invalid UTF-8. No payload can hold them.
 _UNSTORABLE = re.compile("[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 # The two quotes of a name or value must match, and nothing may follow a quoted value.
 _ASSIGNMENT = re.compile(
@@ -128,7 +128,7 @@ _ASSIGNMENT = re.compile(
 
 @dataclass(slots=True)
 class _Reader:
-    """The state of reading: what the lines so far set for the lines below."""
+    """The parser's state, including the variables that earlier lines have set."""
 
     system: bool
     default_zone: str | None
@@ -142,8 +142,8 @@ class _Reader:
     problems: list[Problem] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
     zone_line: int = 0
-    # Settings that could not be read, by name, with their line. Lines below must not run with what
-    # was set before or with nothing, so they are refused until the name is set again.
+    # The line number of each variable whose assignment was invalid. Later entries would run with
+    # the wrong value, so they are refused until the variable is set again.
     unreadable: dict[str, int] = field(default_factory=dict)
     names_taken: dict[str, int] = field(default_factory=dict)
 
@@ -330,7 +330,7 @@ class _Reader:
         )
 
     def _split_user(self, line_number: int, rest: str) -> tuple[str, str]:
-        """The user column with the blanks after it, empty in a user's crontab; and the command."""
+        """Splits off the user column, with its trailing blanks. A user's crontab has none."""
         if self.system:
             user = re.split(r"[ \t]", rest, maxsplit=1)[0]
             if not user.startswith("*") and ("/" in user or "=" in user):
@@ -372,7 +372,7 @@ class _Reader:
         return self.default_zone, f"time zone {self.default_zone}, without CRON_TZ"
 
     def _job_name(self, schedule: str, user: str, raw_command: str, command: str) -> str:
-        """A name that only the line decides, so that moving it in the file does not rename its job.
+        """A name derived from the line's content, so that moving it does not rename its job.
 
         The hash covers the schedule, the command, the user of a system crontab and CRON_TZ, but
         not other settings nor --tz: changing those changes the job instead of making another.

@@ -60,7 +60,7 @@ _ITEM = re.compile(
     r"(?:\*|(?P<first>[0-9]{1,9}|[A-Za-z]{3})(?:-(?P<last>[0-9]{1,9}|[A-Za-z]{3}))?)"
     r"(?:/(?P<step>[0-9]{1,9}))?"
 )
-# Marks of other crons in a field; words of letters only are names, unless they are one of these.
+# Syntax from other cron dialects. Other words of only letters are month or day names.
 _OTHER_CRONS = re.compile(r"[?#]|[0-9(][LWH]|[LWHR][0-9(/-]|L|W|LW|H|R")
 
 
@@ -79,8 +79,8 @@ def checked_schedule(fields: list[str], column: str, command: str, time_zone: st
 
     Args:
         fields: a nickname alone, or the five fields.
-        column: the user of a system crontab; with command, to write the line again in a fix.
-        time_zone: for a fix that has to ask for the date.
+        column: the user of a system crontab; used with `command` to suggest a corrected line.
+        time_zone: for a suggested fix that calls `date`.
     """
     # A sixth field stands where the user or the command should.
     if len(fields) == 5 and (column or command).startswith("*"):
@@ -218,7 +218,7 @@ def _check_days(
     command: str,
     time_zone: str | None,
 ) -> None:
-    """Refuses day fields that Tocsin joins in another way than cron, and dates that never come.
+    """Refuses day fields that Tocsin combines differently from cron, and impossible dates.
 
     cron: both must match if either begins with *, else one is enough. Tocsin: both must match only
     if either is * alone. They differ for */2 and the like beside another restricted field.
@@ -246,10 +246,10 @@ def _check_days(
 
 
 def _weekday_guard(weekdays: frozenset[int], time_zone: str | None) -> str:
-    """Shell text that goes on only on these days, since no expression means both day fields.
+    """A shell prefix that exits unless today is one of these weekdays.
 
-    It asks for the date in the zone of the schedule, and it ends in success on the other days, so
-    that they are not failures.
+    No Tocsin expression requires both day fields to match. The prefix reads the date in the
+    schedule's zone, and exits with 0 on other days so that they do not count as failures.
     """
     zone = f"TZ={time_zone} " if time_zone else ""
     digits = "".join(str(n) for n in sorted(n or 7 for n in weekdays))

@@ -305,7 +305,7 @@ class Job:
     host_wait: timedelta | None = None
 
     def __post_init__(self) -> None:
-        # Policies may be written as plain text; a name that there is none of is a ValueError.
+        # Policies may be given as strings. An unknown name raises ValueError.
         object.__setattr__(self, "overlap_policy", OverlapPolicy(self.overlap_policy))
         object.__setattr__(self, "misfire_policy", MisfirePolicy(self.misfire_policy))
         object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))

@@ -1,1 +1,1 @@
-"""Workers that come with Tocsin: jobs without code of one's own."""
+"""The built-in workers, which run jobs that need no Python code."""

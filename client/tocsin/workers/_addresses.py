@@ -1,8 +1,8 @@
-"""Which addresses an HTTP job may reach. The address that is judged is the one connected to.
+"""Decides which addresses an HTTP job may reach. The address checked is the one connected to.
 
-Whoever may create jobs decides what the worker calls, from within the worker's network. So what is
-not public is refused unless the worker's owner allows it: loopback, private networks, link-local
-addresses (where clouds answer questions about credentials), and all that only looks public.
+Anyone who can create a job can make the worker send requests from inside its network (SSRF). So
+non-public addresses are refused unless the worker's owner allows them: loopback, private networks,
+link-local addresses such as cloud metadata services, and IPv6 forms of these.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 
 @dataclass(frozen=True)
 class AddressPolicy:
-    """What may be called beside public addresses.
+    """The addresses that may be called in addition to public ones.
 
     Attributes:
-        allow_private: anything.
-        networks: these.
-        hosts: these host names, whatever they resolve to; `*.example.com` matches subdomains.
+        allow_private: allow every address.
+        networks: allow addresses in these networks.
+        hosts: allow these names, whatever they resolve to; `*.example.com` matches subdomains.
     """
 
     allow_private: bool = False
@@ -47,15 +47,15 @@ class AddressPolicy:
 
 
 class AddressRefused(Exception):
-    """A name stands for no address that may be called."""
+    """A host name resolves to no allowed address."""
 
 
 def resolved(host: str, port: int, policy: AddressPolicy) -> list[tuple[int, tuple[str, int]]]:
-    """Family and numeric address of everything that a name stands for and that may be called.
+    """Resolves a host, and returns the family and address of each allowed result.
 
     Raises:
-        AddressRefused: none of it may be.
-        OSError: the name stands for nothing.
+        AddressRefused: no address is allowed.
+        OSError: the name does not resolve.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     allowed = [
@@ -108,7 +108,7 @@ def _refused(host: str, addresses: set[str]) -> AddressRefused:
 
 
 def _plain(address: Address) -> Address:
-    """The IPv4 address that an IPv6 one carries, where it does."""
+    """The IPv4 address embedded in an IPv6 one, or else the address itself."""
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:
             return address.ipv4_mapped

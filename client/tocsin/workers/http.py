@@ -1,9 +1,8 @@
-"""The HTTP worker: makes a job's request, and judges the answer.
+"""The HTTP worker: sends a job's request and checks the response.
 
-Each request has a connection of its own, which is cut when the run is cancelled, the lease is lost
-or the time is up. Redirects are followed only where the job says so, each address is judged before
-it is connected to, and of the answer a bounded part is read. Proxies of the environment are not
-used. This module knows nothing of leases and leaders; it is told when to stop.
+Each request has its own connection, which is closed when the attempt must stop. Redirects are
+followed only if the job allows them. Each address is checked before connecting, and only a bounded
+part of the response is read. Proxy settings in the environment are ignored.
 """
 
 from __future__ import annotations
@@ -47,8 +46,8 @@ from tocsin.workers.http_payload import (
 
 __all__ = ["AddressPolicy", "Proxy", "create_http_worker", "run_http"]
 
-BODY_BYTES_MAX = 8 * 1024  # of an answer that are kept in the result
-ERROR_BODY_BYTES = 1024  # of an answer that are shown with an error
+BODY_BYTES_MAX = 8 * 1024  # response bytes kept in the result
+ERROR_BODY_BYTES = 1024  # response bytes shown with an error
 RETRY_AFTER_MAX = timedelta(hours=24)
 USER_AGENT = "tocsin-worker"
 
@@ -305,7 +304,7 @@ def _becomes_get(method: str, status: int) -> bool:
 
 
 def _result(status: int, url: str, text: str, truncated: bool, duration_ms: int) -> dict[str, Any]:
-    """What is returned, cut so that it fits into a result as JSON, where text may grow."""
+    """Builds the result, with the body truncated until the JSON fits the result size limit."""
     url = url[:1024]
     while True:
         result = {
@@ -322,7 +321,7 @@ def _result(status: int, url: str, text: str, truncated: bool, duration_ms: int)
 
 
 def parse_retry_after(text: str) -> timedelta | None:
-    """What a server asks for, in seconds or as a date; None for what cannot be read."""
+    """Parses a Retry-After header, in seconds or as a date. None if it is invalid."""
     text = text.strip()
     if text.isascii() and text.isdigit():
         return min(RETRY_AFTER_MAX, timedelta(seconds=min(int(text[:9]), 10**6)))
@@ -336,7 +335,7 @@ def parse_retry_after(text: str) -> timedelta | None:
 
 
 def _values(context: Context) -> dict[str, str]:
-    """What the places of a payload stand for."""
+    """The values of a payload's `{{name}}` placeholders."""
     return {
         "attempt": str(context.attempt),
         "covers_from": _shown(context.covers_from),

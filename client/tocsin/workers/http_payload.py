@@ -1,12 +1,12 @@
-"""What a job for the handler `http` carries: one request, and how its answer is judged.
+"""The payload of the handler `http`: one request, and the statuses that count as success.
 
     {"url": "https://example.com/report?day={{nominal_time}}", "method": "POST",
      "headers": {"Content-Type": "application/json"}, "body": "{\"run\": \"{{run}}\"}",
      "expected_status": ["2xx"], "retryable_status": [408, 425, 429, "5xx"],
      "timeout_s": 30, "redirects_max": 0, "secret_headers": {"Authorization": "api-token"}}
 
-Only `url` is needed. Names in double braces stand for what the attempt knows, in the URL (after the
-host), in headers and in the body. Nothing here opens a connection.
+Only `url` is required. Names in double braces are placeholders for the attempt's values. They work
+in the URL after the host, in headers and in the body.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ PLACES = frozenset(
     }
 )
 
-# What the worker says itself, or what says where a message ends.
+# Headers that a job cannot set: the worker's own, and those that control message framing.
 _OWN_HEADERS = frozenset(
     {
         "connection",
@@ -75,23 +75,23 @@ _NO_BODY = frozenset({"GET", "HEAD"})
 
 
 class HttpPayloadError(TocsinError, ValueError):
-    """Not a payload of an HTTP job; says which part, what it was and what was expected."""
+    """An HTTP job's payload is invalid. The message names the field and what was expected."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class HttpPayload:
-    """One request, checked when it is made.
+    """One request, validated on construction.
 
     Attributes:
-        expected_status: of an answer that is success: numbers, or classes such as "2xx".
-        retryable_status: of a failure after which another attempt can help.
+        expected_status: statuses that mean success: numbers, or classes such as "2xx".
+        retryable_status: failure statuses that allow a retry.
         timeout_s: for the whole request with its redirects, seconds. With None, or without the key
             in JSON, only the attempt timeout applies.
         redirects_max: how many are followed; 0: a redirect is an answer like any other.
         secret_headers: by header, the name of the worker's secret that holds its value.
 
     Raises:
-        HttpPayloadError: a part is not as described.
+        HttpPayloadError: a field is invalid.
     """
 
     url: str
@@ -144,7 +144,7 @@ class HttpPayload:
         return cls(**value)
 
     def to_json_bytes(self) -> bytes:
-        """As bytes; equal payloads give equal bytes."""
+        """Encodes the payload. Equal payloads give equal bytes."""
         value: dict[str, Any] = {
             name: getattr(self, name) for name in sorted(self.__dataclass_fields__)
         }
@@ -241,7 +241,7 @@ def _ascii_netloc(netloc: str) -> str:
 
 
 def filled(text: str, values: Mapping[str, str], *, in_url: bool = False) -> str:
-    """The text with its places filled in; in a URL as one part, percent-encoded."""
+    """Fills in the placeholders. With `in_url`, their values are percent-encoded."""
 
     def value(place: re.Match[str]) -> str:
         found = values[place[1]]

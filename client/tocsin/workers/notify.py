@@ -1,8 +1,8 @@
-"""The sender of notifications: a worker that delivers events to webhooks, commands and people.
+"""The notify worker, which delivers events to webhooks, commands and people.
 
-A notification is a run like any other, so what is not delivered is tried again, by whichever sender
-is there, and a sender that dies in between repeats it: at least once. Receivers tell repeats apart
-by the idempotency key. Secrets are known to this process alone; jobs only name them.
+A notification is an ordinary run, so delivery is at least once: any notify worker retries one that
+failed or whose worker died. Receivers detect repeats by the idempotency key. Only this process
+knows the secrets; jobs refer to them by name.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from tocsin.workers.shell_payload import ShellPayload
 __all__ = ["VERSION", "body_of", "create_notify_worker"]
 
 VERSION = 1  # of the body
-TEST = "test"  # the event of a subscription that was triggered by hand
+TEST = "test"  # the event kind for a manually triggered subscription
 # An event still matters once the receiver is fixed. Only 410 Gone asks the sender to stop.
 RETRYABLE_STATUS: Sequence[int | str] = (
     "3xx",

@@ -1,12 +1,11 @@
-"""What a subscription for the handler `notify` carries: where its notifications go.
+"""The payload of the handler `notify`: where a subscription's notifications go.
 
     {"webhook": {"url": "https://example.com/hook", "secret": "ops", "headers": {}, "timeout_s": 9}}
     {"webhook": {"url_secret": "hook-url", "secret_headers": {"Authorization": "hook-token"}}}
     {"destination": "team-chat"}
     {"command": ["/usr/local/bin/page", "--team", "ops"]}
 
-`secret` names one of the secrets that the sender was started with; the secret itself is known to
-the sender and the receiver alone. Nothing here opens a connection or runs anything.
+`secret` names a secret of the notify worker. Only that worker and the receiver know its value.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _SIGNED_HEADERS = "webhook-"
 
 
 class NotifyPayloadError(TocsinError, ValueError):
-    """Not a payload of a subscription; says which part, and what was expected."""
+    """A subscription's payload is invalid. The message names the field and what was expected."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +45,7 @@ class Webhook:
         escape_id: whether dots in `webhook-id`, which Standard Webhooks forbids, become `%2E`.
 
     Raises:
-        NotifyPayloadError: a part is not as described.
+        NotifyPayloadError: a field is invalid.
     """
 
     url: str = ""
@@ -108,7 +107,7 @@ class NotifyPayload:
             raise NotifyPayloadError("command[0]: expected a program")
 
     def to_json_bytes(self) -> bytes:
-        """As bytes; equal payloads give equal bytes."""
+        """Encodes the payload. Equal payloads give equal bytes."""
         value: dict[str, Any] = {}
         if self.destination:
             value["destination"] = self.destination

@@ -26,7 +26,7 @@ from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadErro
 __all__ = ["ShellPolicy", "create_shell_worker", "run_shell"]
 
 KILL_GRACE = 5.0  # seconds from SIGTERM to SIGKILL
-ERROR_TAIL_BYTES = 2048  # of output that are shown with an error
+ERROR_TAIL_BYTES = 2048  # output bytes shown with an error
 
 
 def create_shell_worker(

@@ -1,4 +1,4 @@
-"""What a job for the handler `shell` carries, and its bytes.
+"""The payload of the handler `shell`, and its encoding.
 
 Both ends use it: the command line and the crontab import write it, the shell worker reads it. The
 bytes are canonical (sorted keys, no blanks, UTF-8), so that importing the same crontab twice gives
@@ -26,15 +26,15 @@ KILL_GRACE_MAX_S = 3600
 
 
 class ShellPayloadError(TocsinError, ValueError):
-    """Not a payload of a shell job; says which part, what it was and what was expected.
+    """A shell job's payload is invalid. The message names the field and what was expected.
 
-    Repeating cannot help: a worker that meets it should fail the run as not retryable.
+    A worker should fail the run without a retry.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class ShellPayload:
-    """One shell command and its surroundings.
+    """One shell command and its environment.
 
     Attributes:
         command: given to the shell as one text (`shell -c command`); not empty.
@@ -50,7 +50,7 @@ class ShellPayload:
         kill_grace_s: seconds from SIGTERM to SIGKILL; None is the worker's default.
 
     Raises:
-        ShellPayloadError: at construction, if a part is not as described.
+        ShellPayloadError: at construction, if a field is invalid.
     """
 
     command: str
@@ -120,7 +120,7 @@ class ShellPayload:
         """Reads a payload; `command` is required, the rest has the defaults of the class.
 
         Raises:
-            ShellPayloadError: it is not JSON, has unknown keys, or a part is not as described.
+            ShellPayloadError: it is not JSON, has unknown keys, or a field is invalid.
         """
         try:
             value = json.loads(payload.decode(), parse_constant=_refuse_constant)

@@ -353,9 +353,9 @@ def _validated(
 
 
 def _faults_told(settings: Settings, read: Documents) -> list[Fault]:
-    """What the cluster finds in the documents that could be read, so that all is told in one round.
+    """The cluster's errors for the readable documents, so that all errors are shown at once.
 
-    None if it cannot be asked: what is known is wrong in any case.
+    Empty if the cluster is unreachable; the local errors are reported anyway.
     """
     try:
         with settings.client() as client:
@@ -480,7 +480,7 @@ def _change_json(change: Change) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    """A field's value, as JSON can hold it."""
+    """Converts a field's value to JSON data."""
     if isinstance(value, timedelta):
         return shown_duration(value)
     if isinstance(value, datetime):

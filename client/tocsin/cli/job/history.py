@@ -1,6 +1,6 @@
-"""`tocsin job audit` and `tocsin job explain`: is the ledger whole, and why did something happen.
+"""`tocsin job audit` and `tocsin job explain`: check the ledger, and explain an occurrence.
 
-What is compared and told is the cluster's; this module only reads and prints.
+The cluster does the analysis. This module prints it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 FAULT_EXIT_CODE = 4
 UNSUCCESSFUL_SHOWN = 20
 
-_JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # of a namespace; a run may be named so as well
+_JOB = re.compile(r"[a-z0-9._-]+/[a-z0-9._-]+")  # NAMESPACE/JOB, which also matches JOB/RUN
 _SCHEDULED_RUN = re.compile(r".+/[0-9]{8}T[0-9]{6}Z")
 
 
@@ -236,7 +236,7 @@ def _run_named(client: Client, name: str, *, stale: bool) -> Run | None:
     try:
         return client.get_run(name, stale_ok=stale)
     except InvalidArgument:
-        return None  # NAMESPACE/JOB then
+        return None  # not a run name, so it is NAMESPACE/JOB
     except NotFound:
         if _JOB.fullmatch(name) or _SCHEDULED_RUN.fullmatch(name):
             return None
@@ -254,7 +254,7 @@ def _evicted_story(client: Client, name: str, *, stale: bool) -> list[Explanatio
 
 
 def _story_of(run: Run) -> Explanation:
-    """The chain of a run that no schedule made; a grant's token is its log index."""
+    """Explains a run that no schedule created. A lease's token is its grant's log index."""
     cause = f"after run {run.upstream}" if run.upstream else f"by {run.cause.lower()}"
     steps = [_step("run", f"run {run.name} was created {cause}", time=run.create_time)]
     for attempt in run.attempts:

@@ -72,7 +72,7 @@ def preview(
     given = dict(options)
     zone = given["tz"]
     if after is not None:
-        # --tz may be there for --after alone.
+        # --tz may apply only to --after.
         after = in_zone(after, zone or "UTC", option="--after")
         if name or not (given["cron"] or given["every_local"] or _has_local_time(given)):
             given["tz"] = None

@@ -211,7 +211,7 @@ def _shown_labels(job: Job) -> str:
 
 
 def _notify_fields(job: Job) -> list[tuple[str, str]]:
-    """What is said of a subscription."""
+    """The display fields of a subscription."""
     if job.notify is None:
         return []
     events = ", ".join(event_names(job.notify))
@@ -227,7 +227,7 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _exclusion_fields(job: Job) -> list[tuple[str, str]]:
-    """What is said of a job that names calendars."""
+    """The display fields for a job's exclusion calendars."""
     if not job.exclusions:
         return []
     fields = [("excluded by", f"{', '.join(job.exclusions)}: {job.on_excluded.lower()}")]
@@ -251,7 +251,7 @@ def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _limit_fields(job: Job) -> list[tuple[str, str]]:
-    """What is said of a job whose runs may not start at any time, or in any number."""
+    """The display fields for a job's start deadline and concurrency limits."""
     fields = []
     if job.start_deadline is not None:
         fields.append(("start deadline", f"{shown_duration(job.start_deadline)} after it is due"))
@@ -265,7 +265,7 @@ def _limit_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _watch_fields(job: Job) -> list[tuple[str, str]]:
-    """What is said of a job that must succeed within a time."""
+    """The display fields for `must_succeed_within` and its alert."""
     if job.must_succeed_within is None:
         return []
     last = shown_instant(job.last_success_time) if job.last_success_time else "never"
@@ -291,7 +291,7 @@ def _shown_payload(job: Job) -> str:
         try:
             return f"command: {ShellPayload.from_json_bytes(job.payload).command}"
         except ShellPayloadError:
-            pass  # not one of ours, so shown as it is
+            pass  # not a valid shell payload, so show it unparsed
     try:
         return job.payload.decode()
     except UnicodeDecodeError:
