@@ -38,7 +38,7 @@ class ShardHooks(Protocol):
         """Sets `join_progress` for the members that do not vote in every shard yet."""
 
     async def keep_leader(self, leader_id: str) -> None:
-        """Keeps the spreading of leaders from undoing an operator's transfer."""
+        """Stops leader balancing from undoing an operator's transfer."""
 
 
 class MemberMethods:
@@ -119,7 +119,7 @@ class MemberMethods:
             )
 
     def _recorder(self, target: str, context: CallContext) -> Callable[[], Awaitable[object]]:
-        """Writes the access log. That needs schema 5, so no change reaches an older release."""
+        """Returns a function that logs the access. It needs schema 5, as member changes do."""
         action = RecordAction(RequestKey("", b"", actor=context.actor()), target)
         return lambda: self._replica.execute(action, timeout=context.timeout_s(), reserved=True)
 

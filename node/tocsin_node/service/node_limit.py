@@ -23,7 +23,7 @@ def holder(caller: Caller, namespace: str = "") -> str:
 
 
 class NodeLimit:
-    """A refusing resource that each node counts for itself. It raises an alarm while it is full."""
+    """A per-node limit that rejects calls while it is full, and then raises an alarm."""
 
     def __init__(self, replica: Replica, resource: shares.Resource, limit: int) -> None:
         self._replica = replica

@@ -1,7 +1,7 @@
-"""QueueService: the limits and pauses of queues and namespaces, and how many runs each has.
+"""QueueService: the limits and pauses of queues and namespaces, and their run counts.
 
-A change is checked against the state by the machine alone. What is counted of the runs that wait is
-counted when it is asked for, in slices: nothing is kept up to date on the way of every run for it.
+Only the state machine checks a change against the state. Waiting runs are counted on request, in
+time slices, so that dispatching a run updates no counters.
 """
 
 from __future__ import annotations
@@ -63,10 +63,10 @@ class Sharing(Protocol):
 
 
 class QueueService(ServiceBase):
-    """Serves from the replica of this node; which calls reach it, the edge decides.
+    """Serves from this node's replica. service/routing.py decides which calls reach it.
 
     Args:
-        workers: those that have a session with this node.
+        workers: returns the workers that are connected to this node.
     """
 
     def __init__(
@@ -170,13 +170,13 @@ class QueueService(ServiceBase):
         return self.sharing if self._replica.state.sharding.is_sharded else None
 
     async def _confirmed(self, kind: ScopeKind, name: str, context: CallContext) -> queue_pb2.Queue:
-        """The queue, once every shard has it."""
+        """Waits until every shard has the queue's change, and returns the queue."""
         if (sharing := self._sharing(kind, name)) is not None:
             await sharing.confirm(name, context.timeout_s())
         return await self._shown(kind, name, context.caller)
 
     def _proposed(self, kind: ScopeKind, name: str, etag: int, limits: _Limits) -> queue_pb2.Queue:
-        """What an update would store, which the state machine would not refuse now."""
+        """The queue as an update would store it, for `validate_only`. Checks the etag."""
         gate = self._replica.state.gates.get((kind, name))
         current = 0 if gate is None else gate.version
         if etag not in (0, current):
@@ -278,7 +278,7 @@ class QueueService(ServiceBase):
         return counts
 
     async def _names(self, kind: ScopeKind) -> set[str]:
-        """Names of which there is more to say than that something waits."""
+        """The names that have stored limits, jobs or workers, whether or not they have runs."""
         state = self._replica.state
         names = {name for of, name in state.gates if of is kind}
         if kind is ScopeKind.NAMESPACE:
@@ -299,7 +299,7 @@ class QueueService(ServiceBase):
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
                     counts[key, run.lease is not None] += 1
         for key in {key for key, _ in counts} if sees_all else ():
-            counts[key, True] = state.held_in((kind, key))  # exact, while the scan took time
+            counts[key, True] = state.held_in((kind, key))  # exact, unlike the sliced scan
         return counts
 
 

@@ -48,15 +48,15 @@ class LeaderStatus(Protocol):
 
     @property
     def serves(self) -> bool:
-        """It leads, has committed in its own term, and its leader loops run."""
+        """Whether this node leads, has committed in its term, and runs its leader loops."""
 
     @property
     def leads(self) -> bool:
-        """It leads, whether or not it serves yet."""
+        """Whether this node leads, even if it does not serve yet."""
 
     @property
     def leader_id(self) -> str | None:
-        """The leader that it knows; itself only while it leads."""
+        """The known leader's id. It is this node's only while this node leads."""
 
     @property
     def term(self) -> int: ...
@@ -108,7 +108,7 @@ class Router:
             try:
                 return await handler(request, context)
             except NotLeader:
-                # Nothing entered the log, so whoever leads now may be asked the same.
+                # Nothing entered the log, so the request can go to the new leader.
                 if context.forwarded or self._leadership.leads or self._other_leader() is None:
                     raise
         if self._leadership.leads:
@@ -164,7 +164,7 @@ class Router:
         return refusal
 
     def _other_leader(self) -> str | None:
-        """A leader that can be asked: known, listed, and not this node."""
+        """The leader to forward to, if it is known, has an address and is not this node."""
         leader_id = self._leadership.leader_id
         if leader_id == self._leadership.node_id or leader_id not in self._addresses:
             return None

@@ -63,7 +63,7 @@ def _locate(
 
 
 def log_stores(replica: Replica) -> dict[str, str]:
-    """Leaves out a networked node's loopback address, which on other hosts is someone else's."""
+    """The addresses that store logs, without loopback ones that other hosts cannot use."""
     members, listed = replica.engine.members, replica.config.web_urls()
     return {
         node: listed.get(node) or f"{'http' if is_loopback(address) else 'https'}://{address}"

@@ -1,9 +1,9 @@
 """Maps each error reason to its `google.rpc` code and details.
 
-A refused call carries `google.rpc.Status` with `ErrorInfo` (domain `tocsin.v1`, the reason, facts
-by name) and what else its reason promises: `BadRequest` with every field at fault, `RetryInfo`,
-`ResourceInfo`, `QuotaFailure`. Refuses to invent reasons: an exception that is not in `refusal_of`
-is a bug, answered INTERNAL with an id that the log repeats beside the traceback.
+A failed call carries a `google.rpc.Status` with `ErrorInfo` (domain `tocsin.v1`, the reason and
+metadata). Some reasons add `BadRequest` with every invalid field, `RetryInfo`, `ResourceInfo` or
+`QuotaFailure`. An exception that `refusal_of` does not know is a bug: the caller gets INTERNAL with
+an error id, which is logged with the traceback.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from tocsin_node.raft.errors import ChangeRefused
 from tocsin_node.replica import Refused
 
 DOMAIN = "tocsin.v1"
-# How long a client should wait before it tries again, where that can help.
+# Retry delays that are suggested to clients.
 ELECTION_RETRY_MS = 200
 OVERLOAD_RETRY_MS = 1_000
 # gRPC clients reject more than 8 KiB of metadata; the rest is left for the other headers.
@@ -98,12 +98,12 @@ def _quota(refusal: RequestError) -> list[Message]:
 
 
 ANSWERS: Mapping[str, Answer] = {
-    # Who answers, and whether anybody can.
+    # Leadership and availability.
     "NOT_LEADER": Answer(code_pb2.UNAVAILABLE, _nothing),
     "NO_LEADER": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "LEADER_NOT_READY": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "SHUTTING_DOWN": Answer(code_pb2.UNAVAILABLE, _nothing),
-    # Not UNAVAILABLE: retry policies send that again blindly, under another request id too.
+    # Not UNAVAILABLE, which generic retry policies resend, possibly with a new request id.
     "OUTCOME_UNKNOWN": Answer(code_pb2.UNKNOWN, _nothing),
     "OVERLOADED": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
     "DISK_FULL": Answer(code_pb2.RESOURCE_EXHAUSTED, _retry_after(OVERLOAD_RETRY_MS)),
@@ -120,7 +120,7 @@ ANSWERS: Mapping[str, Answer] = {
     "AUTH_DISABLED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TOKEN_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Token")),
     "TOKEN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Token")),
-    # What is wrong with the request.
+    # Invalid requests.
     "FIELD_INVALID": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
     "BAD_CRON": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
     "BAD_TIME_ZONE": Answer(code_pb2.INVALID_ARGUMENT, _bad_request),
@@ -129,7 +129,7 @@ ANSWERS: Mapping[str, Answer] = {
     "CLUSTER_ID_MISMATCH": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
     "REQUEST_ID_REUSED": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
     "REVISION_COMPACTED": Answer(code_pb2.OUT_OF_RANGE, _nothing),
-    # What the state says.
+    # Rejections that depend on the state.
     "JOB_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Job")),
     "ATTEMPT_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
     "RUN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
@@ -178,7 +178,7 @@ ANSWERS: Mapping[str, Answer] = {
     "SHARDS_TIED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SHARD_REFUSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SHARD_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Shard")),
-    # What the nodes say.
+    # Membership, leadership transfer and backups.
     "MEMBER_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Member")),
     "INVALID_MEMBER": Answer(code_pb2.INVALID_ARGUMENT, _nothing),
     "MEMBER_CONFLICT": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
@@ -206,10 +206,10 @@ _TRANSFER_REASONS: Mapping[TransferReason, str] = {
 
 
 def refusal_of(error: Exception, *, request_id: str = "") -> RequestError | None:
-    """What an exception means to a client; None for one that nobody planned.
+    """Converts an exception to the error for the client; None if the exception is unexpected.
 
     Args:
-        request_id: of the request that met it, to be repeated in the details.
+        request_id: included in the details of OUTCOME_UNKNOWN.
     """
     if isinstance(error, RequestError):
         return error
@@ -255,7 +255,7 @@ def from_status(status: status_pb2.Status) -> RequestError:
 
 
 def of_rejected(rejected: Rejected) -> RequestError:
-    """The answer to a command that changed nothing."""
+    """Converts the state machine's rejection of a command to the error for the client."""
     detail = dict(rejected.detail)
     message = rejected.message
     if rejected.reason is Reason.JOB_EXISTS:
@@ -264,7 +264,7 @@ def of_rejected(rejected: Rejected) -> RequestError:
 
 
 def internal(error: Exception, *, method: str) -> RequestError:
-    """The answer to a bug; logs its traceback, once, under the id that the answer names."""
+    """Logs an unexpected exception with a new error id, and returns INTERNAL with that id."""
     error_id = secrets.token_hex(6)
     logger.error("error %s in %s", error_id, method, exc_info=error)
     return RequestError(

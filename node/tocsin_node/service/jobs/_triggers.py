@@ -356,7 +356,7 @@ class Triggers(ServiceBase):
         if isinstance(result, Rejected):
             return status.of_rejected(result)
         if not isinstance(result.value, Run) or result.value.name not in self._replica.state.runs:
-            # It was made by this very request, and has gone since: by retention, or with its job.
+            # A repeated request: its run has since been evicted, or deleted with its job.
             gone = f"{command.name}/manual-{command.request.id}"
             return RequestError(
                 "RUN_NOT_FOUND", f"run {gone} is no longer kept", detail={"run": gone}
@@ -364,10 +364,10 @@ class Triggers(ServiceBase):
         return result.value
 
     def _tell(self, results: Any, made: Iterable[Run | RequestError]) -> None:
-        """Adds what became of each trigger to the results of a response.
+        """Appends each trigger's run or error to the results of a response.
 
-        Runs of one job that were made together differ in their names alone, and to copy what was
-        said of one costs a tenth of saying it anew.
+        Runs of one job that were created together differ only in name, and copying the previous
+        proto takes a tenth of the time of converting the run.
         """
         first: Run | None = None
         said: run_pb2.Run | None = None
@@ -391,7 +391,7 @@ def _stopping() -> RequestError:
 def _over(answers: set[asyncio.Task[None]], answer: asyncio.Task[None]) -> None:
     answers.discard(answer)
     if not answer.cancelled() and (error := answer.exception()) is not None:
-        # The stream ends, and its caller repeats.
+        # The stream is ending, and the caller will retry.
         log.info("could not send a trigger response: %s", error)
 
 
@@ -400,7 +400,7 @@ def _fields(start: int, end: int) -> list[str]:
 
 
 def _is_like(run: Run, other: Run) -> bool:
-    """Whether two runs differ in their names alone."""
+    """Whether two runs differ only in name."""
     return (
         run.uid == other.uid
         and run.version == other.version

@@ -26,7 +26,7 @@ from tocsin_node.service.jobs._lookup import require_job
 
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
-NEEDED_MAX = 1_000  # upstream times that are counted
+NEEDED_MAX = 1_000  # most upstream times that are counted
 
 
 def _needed(state: State, job: Job, time_ms: int, caller: Caller) -> Iterator[job_pb2.JobTimes]:
@@ -120,7 +120,7 @@ class JobPreview(ServiceBase):
     async def _fires(
         self, schedules: tuple[Schedule, ...], after_ms: int, count: int, anchor_ms: int
     ) -> list[Fire]:
-        """The next occurrences of all schedules together; where several meet, the first one's."""
+        """Merges the next occurrences of all schedules. On a tie, the first schedule's is kept."""
         by_time: dict[int, Fire] = {}
         pace = self._slices.begin()
         for schedule in schedules:

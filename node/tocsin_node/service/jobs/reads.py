@@ -106,7 +106,7 @@ class JobReads(ServiceBase):
         return job_pb2.GetJobResponse(job=proto, dependants=after)
 
     def _oldest_waits_for(self, job: str) -> str:
-        """Why the oldest waiting run of a job waits, for people; "" when none does."""
+        """Explains to a user why a job's oldest waiting run waits; "" if none waits."""
         state = self._replica.state
         pending = [state.runs[name] for name in islice(state.pending.get(job, ()), SCAN_NAMES)]
         now_ms = self._replica.clock.now_ms()
@@ -147,7 +147,7 @@ class JobReads(ServiceBase):
         return response
 
     async def _names_after(self, name: str, caller: Caller) -> AsyncIterator[str]:
-        """The names of jobs in order, those that are added meanwhile included where they belong."""
+        """Yields the visible job names after `name` in order, including those added meanwhile."""
         pace = self._slices.begin()
         restricted = not caller.has(Role.VIEWER)
         while names := self._names.after(name, most=SCAN_NAMES):
@@ -181,7 +181,7 @@ class JobReads(ServiceBase):
         response = job_pb2.ListOccurrencesResponse()
         _convert.put_time(response.floor_time, ledger.floor_ms)
         _convert.put_time(response.mark_time, job.mark_time_ms)
-        # Copied at once: the ledger grows while a page is walked in slices.
+        # Copy the ranges, because the ledger can change while the scan yields.
         ranges = list(ledger.ranges)
         start = 0 if from_ms is None else bisect_left(ranges, from_ms, key=lambda one: one.to_ms)
         if position is not None:
@@ -234,7 +234,7 @@ class JobReads(ServiceBase):
     async def _audited_names(
         self, parent: admission.Parent, position: Position | None, caller: Caller
     ) -> AsyncIterator[str]:
-        """The names of jobs in order, from the first of the parent or the position's on."""
+        """Yields the job names to audit in order, starting at the position's job if any."""
         first = parent.job or (position[1] if position else "")
         if first and caller.sees(first):
             yield first

@@ -1,9 +1,7 @@
 """Creates, updates, applies, deletes, pauses and resumes jobs.
 
-A change is planned on the leader's present state, proposed, and checked by the state machine
-against what it finds; when the job has moved meanwhile the plan is made again. An answer that
-writes nothing ("no such job", "no difference") is given only after a read barrier, so it is never
-that of a node which has lost its office without having noticed.
+A write is planned on the leader's current state, proposed, and checked by the state machine. If the
+job has changed meanwhile, it is planned again. service/base.py implements this loop.
 """
 
 from __future__ import annotations
@@ -220,7 +218,7 @@ class JobWrites(ServiceBase):
                 yield refusal
 
     def _decide_applied(self, wanted: Wanted) -> _apply.Item | None:
-        """The command that makes a job what is wanted; None if it is."""
+        """The command that creates or updates a job; None if the job is unchanged."""
         job = self._replica.state.job(wanted.name)
         if job is None:
             if wanted.etag:
@@ -276,7 +274,7 @@ class JobWrites(ServiceBase):
             adds_hold = request.hold and not pause.hold_index
             if (kept, until_ms) == (job.pause_note, pause.until_ms) and not adds_hold:
                 return Known(job)
-            # The mark stands still: what the pause has passed over is decided on resuming.
+            # Keep the mark: occurrences during the pause are decided when the job resumes.
             plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
             return commands.PauseJob(key, name, *seen, kept, (), plan, request.hold, until_ms)
 
@@ -323,7 +321,7 @@ class JobWrites(ServiceBase):
         return commands.CreateJob(key, name, planned, decisions, plan)
 
     def _create_alike(self, wanted: Wanted) -> commands.CreateJob:
-        """As `_create`, with what is the same for all jobs of a shape worked out once."""
+        """Like `_create`, but reuses the cached schedules of the job's shape."""
         if wanted.shape.exclusions:
             return self._create(_apply.NO_REQUEST, wanted.name, wanted.spec)
         planned = self._shapes.planned(wanted.shape)
@@ -335,7 +333,7 @@ class JobWrites(ServiceBase):
     def _create_together(
         self, key: RequestKey, wanted: Sequence[Wanted]
     ) -> commands.CreateJobs | None:
-        """The one command that creates all of these; None if each is to be decided for itself."""
+        """One command that creates all these jobs; None if each must be planned separately."""
         if not self._replica.clock.is_known or not self._may_plan_zones():
             return None
         if self._replica.state.schema < commands.SCHEMA:
@@ -347,10 +345,11 @@ class JobWrites(ServiceBase):
         return self._shapes.create(key, wanted, self._replica.clock.now_ms())
 
     def _resolved(self, spec: JobSpec, before: JobSpec | None = None) -> JobSpec:
-        """The definition with the present versions of its calendars, and rules of its zones.
+        """Pins a definition to the current versions of its calendars and zone rules.
 
         Args:
-            before: of the job until now: what its schedules keep after a change of rules stays.
+            before: the definition being replaced. Schedules that are unchanged keep what they
+                recorded about earlier tzdata changes.
 
         Raises:
             RequestError: CALENDAR_NOT_FOUND.
@@ -380,11 +379,11 @@ class JobWrites(ServiceBase):
         )
 
     def _planning_ms(self, *specs: JobSpec) -> int:
-        """Cluster time, for a plan of such jobs.
+        """Returns the cluster time at which to plan these jobs.
 
         Raises:
-            RequestError: it is not known, or this node's time zone database is older than the
-            cluster's.
+            RequestError: cluster time is unknown, or the jobs need zones and this node's tzdata is
+                older than the cluster's.
         """
         if not self._replica.clock.is_known:
             raise RequestError(
@@ -438,14 +437,14 @@ class JobWrites(ServiceBase):
 
 
 def _live(changed: object, name: str) -> Job:
-    """The job that a command yielded; a repeated one may find it deleted since."""
+    """The job that a write returned. A repeated request may find that it is deleted."""
     if changed is None or cast("Job", changed).deleted:
         raise job_not_found(name)
     return cast("Job", changed)
 
 
 def _asks_for(stored: JobSpec, spec: JobSpec) -> bool:
-    """Whether a stored definition is what is asked for, whatever its calendars are like now."""
+    """Whether a stored definition equals a requested one, ignoring calendar and zone versions."""
     if stored.calendars or any(one.rules for one in stored.schedules):
         stored = replace(stored, calendars=(), schedules=tuple(map(bare, stored.schedules)))
     return stored == spec
@@ -468,7 +467,7 @@ def _check_etag(job: Job, etag: int) -> None:
 
 
 def _refuse_new_past_times(before: JobSpec, after: JobSpec, now_ms: int) -> None:
-    """A changed job plans on from now, so that a new time in the past would silently never come."""
+    """Rejects a new `at` time in the past, which would never run: edits plan from now on."""
     known = {each.at_time_ms for each in before.schedules}
     for number, each in enumerate(after.schedules):
         past = each.kind is ScheduleKind.AT and each.at_time_ms <= now_ms
@@ -481,7 +480,7 @@ def _refuse_new_past_times(before: JobSpec, after: JobSpec, now_ms: int) -> None
 
 
 def _refuse_past_deadlines(name: str, spec: JobSpec, now_ms: int) -> None:
-    """A new job's time in the past runs at once, unless its own start deadline forbids that."""
+    """Rejects a past `at` time that has missed its start deadline. Other past times run at once."""
     if spec.start_deadline_ms is None:
         return
     for number, each in enumerate(spec.schedules):

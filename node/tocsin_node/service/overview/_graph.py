@@ -121,7 +121,7 @@ def _newest_run(
 def _results(
     state: State, member: Member, span: Span, most: int, results: list[_Found]
 ) -> Iterator[None]:
-    """Appends a result for each time, oldest first. It stops soon after `most`."""
+    """Appends a result for each time, oldest first, and stops soon after `most`."""
     job, runs = member.job, dict[int, Run]()
     for count, run in enumerate(_runs(state, job, TIMES_MAX), start=1):
         period = run.origin.period
@@ -153,7 +153,7 @@ def _recency(run: Run) -> tuple[bool, int]:
 def _at(
     state: State, job: Job, reader: ResultReader, time_ms: int, run: Run | None
 ) -> _Found | None:
-    """What became of one time; None if it is from before the job existed, and never ran."""
+    """The result of one time; None if it predates the job and never ran."""
     kept, result = state.ledger[job.name].range_at(time_ms), reader.at(time_ms)
     if run is None and kept is not None and kept.outcome is Outcome.COALESCED:
         run = state.runs.get(kept.run)

@@ -16,7 +16,7 @@ _FAILED, _UNFINISHED, _SUCCEEDED = range(3)  # which rows are kept first
 
 
 def fill(response: pb.GetChildGridResponse, state: State, job: Job) -> Iterator[None]:
-    """Yields after each child that it looks at."""
+    """Fills in the grid, yielding after each child."""
     own = state.run_indexes.get(job.name)
     newest = [state.runs[name] for name in islice(reversed(own.runs), COLUMNS_MAX)] if own else []
     parents = [run for run in reversed(newest) if run.is_parent]

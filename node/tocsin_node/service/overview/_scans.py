@@ -50,7 +50,7 @@ class Scans:
         return scan.result
 
     def forget(self) -> None:
-        """Scans under way still answer the callers that wait for them."""
+        """Drops the cached results. Running scans still answer the callers that wait for them."""
         self._scans.clear()
 
     def close(self) -> None:

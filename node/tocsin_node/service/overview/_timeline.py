@@ -20,7 +20,7 @@ EXPANDED_MAX = 20  # a longer range without runs is one entry
 def entries(
     state: State, job: Job, before_ms: int, now_ms: int
 ) -> Iterator[GetTimelineResponse.Entry]:
-    """Newest first. The ledger is read at the first step, so the caller may pause after that."""
+    """Yields entries, newest first. The first step reads the ledger; the caller may then pause."""
     ranges = [each for each in state.ledger[job.name].ranges if each.from_ms < before_ms]
     specs = {each.version: state.definition(job.name, each.version) for each in ranges}
     results = ResultReader(state, job)

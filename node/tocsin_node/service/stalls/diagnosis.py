@@ -72,7 +72,7 @@ class Diagnosis:
         return proto
 
     def _of_hold(self, job: Job) -> Iterator[Stall]:
-        """A person's hold is a stall only while runs wait for it. A brake always is."""
+        """A manual hold is a stall only while runs wait. An automatic pause always is."""
         if not (job.paused and holds.is_holding(self._state, job.name)):
             return
         held = islice(holds.held_runs(self._state, job.name), RUNS_MAX)
@@ -177,7 +177,7 @@ class Diagnosis:
         return iter(found)
 
     def _of_needs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
-        """A deleted upstream job, or else what the oldest waiting run needs repaired."""
+        """Reports a deleted upstream job, or else what blocks the oldest waiting run's needs."""
         needed = [need.job for need in spec.needs if self._sees(need.job)]
         if gone := [name for name in needed if self._state.job(name) is None]:
             yield Stall(kinds.UPSTREAM_DELETED, gone[0], f"upstream job {gone[0]} was deleted")

@@ -85,7 +85,7 @@ class Stall:
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_ms: int | None = None
-    fix: str = ""  # in place of its kind's
+    fix: str = ""  # overrides the kind's `fix`
 
     def to_proto(self, job: str) -> job_pb2.Stall:
         proto = job_pb2.Stall(

@@ -33,7 +33,7 @@ class Meter(NamedTuple):
     """One resource in the whole cluster. A limit of 0 means none."""
 
     resource: Resource
-    held: Mapping[str, int] | None = None  # None: another process counts it
+    held: Mapping[str, int] | None = None  # None if another process counts it
     total: int = 0
     limit: int = 0
 

@@ -38,7 +38,7 @@ def put_assignments(
     Args:
         in_groups: the worker reads groups; otherwise each run is an item.
         in_columns: it also reads a group's optional columns, so different jobs can share a group.
-        replica: knows the dashboard that notifications link to.
+        replica: provides the dashboard URL that notifications link to.
     """
     frame.seq = seq
     size_bytes = 0
@@ -112,7 +112,7 @@ def _groups(runs: Sequence[Assigned], *, in_columns: bool) -> Iterable[list[Assi
     for assigned in runs:
         run, spec, _ = assigned
         if spec.params:
-            groups[run.name].append(assigned)  # its values are its own
+            groups[run.name].append(assigned)  # parameter values differ for each run
             continue
         if not in_columns:
             own = _column_values(spec), run.origin.due_time_ms

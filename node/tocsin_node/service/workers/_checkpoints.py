@@ -1,11 +1,11 @@
-"""Checkpoints of one worker session on their way into the log.
+"""Writes the checkpoints of one worker session to the Raft log.
 
-    frames --> the newest of each lease --> one write at a time --> acknowledged from the log
+frames --> newest checkpoint per lease --> one write at a time --> acknowledged once applied
 
-Owns their order: of a lease at most one checkpoint is being written and at most one waits, always
-the newest that came. So an older one never follows a newer one into the log, however often a write
-is repeated, and what waits is bounded by the leases that a worker may hold. Holds up nothing else
-of the session: they are users' data, which a low disk or a full queue may keep out for hours.
+Each lease has at most one checkpoint in flight and one waiting, which is always the newest. An
+older checkpoint therefore never overwrites a newer one, even when writes are retried, and memory is
+bounded by the number of leases. Nothing else in the session waits for checkpoints, because a low
+disk or a full proposal queue can keep such user data out of the log for hours.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from tocsin_node.replica import Replica
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.leases import screened
 
-OPEN_MAX = 10_000  # leases with a checkpoint that waits; a worker holds no more leases
+OPEN_MAX = 10_000  # most leases with a waiting checkpoint; no worker holds more
 WRITE_ITEMS_MAX = 1_000  # checkpoints in one write
-WRITE_BYTES_MAX = 1024 * 1024  # of their data, after which none is added
-RETRY_S = 0.2  # before a write is proposed again that failed or whose outcome is open
+WRITE_BYTES_MAX = 1024 * 1024  # no checkpoint is added to a write of this size
+RETRY_S = 0.2  # delay after a write fails or its outcome is unknown
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ _Key = tuple[str, int]  # run and fencing token
 
 
 class _Open(NamedTuple):
-    seq: int  # of the frame that it came in
+    seq: int  # of the frame that carried it
     lease: worker_pb2.Lease
     data: bytes
 
@@ -44,8 +44,8 @@ class Checkpoints:
     """The checkpoints of one session that are not in the log yet.
 
     Args:
-        send: takes acknowledgements to the worker.
-        name: what the log says of the worker.
+        send: sends acknowledgements to the worker.
+        name: returns the worker's name for log messages.
     """
 
     def __init__(
@@ -64,10 +64,10 @@ class Checkpoints:
         self._stopped = False
 
     def take(self, frame: worker_pb2.Checkpoints) -> None:
-        """Has checkpoints written soon, each in place of an older one that still waits.
+        """Queues a frame's checkpoints, replacing any older ones that wait for the same leases.
 
         Raises:
-            RequestError: more leases wait than a worker can hold.
+            RequestError: more leases have waiting checkpoints than a worker can hold.
         """
         for item in frame.items:
             key = item.lease.run, item.lease.fencing_token
@@ -79,11 +79,11 @@ class Checkpoints:
         self._came.set()
 
     def stop(self) -> None:
-        """Nothing is proposed any more; a newer session of the worker may have newer ones."""
+        """Stops proposing, because a newer session of the worker may have newer checkpoints."""
         self._stopped = True
 
     async def write(self) -> None:
-        """Writes what comes, one write after the other, until it is stopped or cancelled."""
+        """Writes queued checkpoints, one batch at a time, until stopped or cancelled."""
         while True:
             while not self._open:
                 self._came.clear()
@@ -100,8 +100,8 @@ class Checkpoints:
             results = await self._replica.execute_many(commands)
         except RaftError as error:
             log.info("could not confirm checkpoints from worker %s: %s", self._name(), error)
-            # What came meanwhile takes their places. Should one of these be in the log after all,
-            # what is proposed from now on comes after it.
+            # Requeue the batch, but keep any newer checkpoints. If the batch was applied after all,
+            # later proposals still follow it in the log.
             self._open = batch | self._open
             await asyncio.sleep(RETRY_S)
             self._refuse_those_over()
@@ -109,7 +109,7 @@ class Checkpoints:
             self._acknowledge(list(batch.values()), results)
 
     def _next(self) -> dict[_Key, _Open]:
-        """Takes out those that have waited longest, as many as fit into a write."""
+        """Removes and returns the oldest checkpoints that fit into one write."""
         batch: dict[_Key, _Open] = {}
         size_bytes = 0
         for key, one in self._open.items():
@@ -122,9 +122,9 @@ class Checkpoints:
         return batch
 
     def _refuse_those_over(self) -> None:
-        """Answers for leases that are over: the log would refuse them, and nothing revives them.
+        """Rejects the waiting checkpoints of leases that have ended, without using the log.
 
-        Otherwise they would wait for as long as the log takes nothing, while new ones come.
+        Otherwise they would pile up for as long as the log accepts no writes.
         """
         runs = self._replica.state.runs
         over: list[_Open] = []
@@ -157,7 +157,7 @@ class Checkpoints:
 
 
 def outcome_of(result: Result) -> tuple[worker_pb2.CompletionOutcome.ValueType, int]:
-    """What became of a report or checkpoint, and the newest token of its run, if that matters."""
+    """The outcome of a report or checkpoint, with the run's current token if it is FENCED."""
     if not isinstance(result, Rejected):
         if result.repeated:
             return worker_pb2.COMPLETION_OUTCOME_ALREADY_APPLIED, 0

@@ -1,8 +1,8 @@
-"""DrainWorker: a worker process is asked to leave, and says that it will.
+"""DrainWorker: asks a worker process to drain, and waits for its confirmation.
 
-That a worker drains is known by the worker itself, which tells each leader that it finds, and by
-nobody else: so it outlives leaders without an entry of the log. The call is answered only when the
-worker has said it; whoever repeats a call that was not answered asks the next leader for the same.
+Only the worker remembers that it is draining, and it reports that to each new leader, so no log
+entry is needed. The call returns only after the worker confirms. A caller that gets no response
+retries on the next leader.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from tocsin_node.clock import Clock
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
-ANSWER_WITHIN_S = 2.0  # below the time that clients give one try
-RETURN_WITHIN_MS = 5_000  # in which workers find a new leader; until then none is called unknown
+ANSWER_WITHIN_S = 2.0  # shorter than a client's timeout for one try
+RETURN_WITHIN_MS = 5_000  # a leader this new does not report a worker as not found
 DEADLINE_MS_MAX = 365 * 86_400_000
 
 
 def drain_deadline_ms(request: worker_pb2.DrainWorkerRequest, faults: Violations) -> int | None:
-    """After how long handlers are to be stopped; None: never."""
+    """The time after which handlers are stopped; None means no deadline."""
     if not request.HasField("deadline"):
         return None
     return duration_ms(request.deadline, "deadline", faults, least=0, most=DEADLINE_MS_MAX)
 
 
 def said_deadline_ms(frame: worker_pb2.Drain) -> int | None:
-    """What a worker says of it; whatever number that is, it is compared and nothing else."""
+    """The deadline that a worker reports. It is only compared, so it needs no validation."""
     if not frame.HasField("deadline"):
         return None
     return frame.deadline.seconds * 1_000 + frame.deadline.nanos // 1_000_000
@@ -50,7 +50,7 @@ async def drained(
     reason: str,
     deadline_ms: int | None,
 ) -> list[WorkerInfo]:
-    """The processes that go by an id, once each has said that it drains, and in time.
+    """Asks the processes with a worker id to drain, and returns them once all have confirmed.
 
     Raises:
         RequestError: LEADER_NOT_READY, WORKER_NOT_FOUND or WORKER_SILENT.
@@ -96,7 +96,7 @@ async def drained(
 
 
 def _drains_by(session: Session, deadline_ms: int | None) -> bool:
-    """Whether its worker has said that it drains, and no later than this."""
+    """Whether the worker has confirmed that it drains, with a deadline no later than this."""
     if not session.draining or deadline_ms is None:
         return session.draining
     said_ms = session.drain_deadline_ms

@@ -1,4 +1,4 @@
-"""Renews leases on a heartbeat, and answers the heartbeats of all sessions after shared rounds."""
+"""Renews leases on heartbeats. Heartbeats of all sessions share rounds that confirm leadership."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
-# The pause after a round grows with the fleet, whose heartbeats would otherwise start one each.
+# The pause after a round grows with the number of workers, so that more heartbeats share each
+# round.
 SESSIONS_PER_PAUSE_MS = 10
 PAUSE_MS_MAX = 40
 
@@ -30,13 +31,13 @@ class Sender(Protocol):
 
 
 class _Heard(NamedTuple):
-    """A heartbeat that waits for a round, with whether each of its leases was renewed."""
+    """A heartbeat that waits for confirmation of leadership, and which leases it renewed."""
 
     sender: Sender
     instance_id: str
     seq: int
     leases: list[worker_pb2.Lease]
-    named: list[tuple[str, int]]  # the same, as run and token
+    named: list[tuple[str, int]]  # `leases` as run name and token
     renewed: list[bool]
 
 
@@ -67,7 +68,7 @@ class Heartbeats:
             self._task = keep_running(self._run, "answering heartbeats")
 
     async def clear(self) -> None:
-        """Drops what is unanswered, once the last session has ended."""
+        """Drops the unanswered heartbeats, once the last session has ended."""
         task, self._task, self._waiting = self._task, None, []
         if task is not None:
             task.cancel()
@@ -78,13 +79,13 @@ class Heartbeats:
             batch, self._waiting = self._waiting, []
             try:
                 await self._leases.confirm()
-                # As much time as all sessions have for reading, so that answers keep up.
+                # Use the slice that all sessions share for reading, so that answers keep up.
                 time_slice = TimeSlice(self._replica.clock, SHARED_SLICE_MS)
                 for heard in batch:
                     await time_slice.pause_if_expired()
                     heard.sender.acknowledge(self._answer(heard), urgent=bool(heard.named))
             except RaftError as error:
-                # The workers count on nothing. They are redirected, or send further heartbeats.
+                # Without an answer, workers assume no renewal. They are redirected or try again.
                 log.info("could not acknowledge %d heartbeats: %s", len(batch), error)
             except Exception as error:
                 for heard in batch:

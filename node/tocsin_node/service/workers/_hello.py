@@ -18,15 +18,15 @@ QUEUES_MAX = 1_000
 HANDLERS_MAX = 1_000
 SLOTS_MAX = 10_000
 FEATURES_MAX = 64
-HELD_MAX = 10_000  # leases in one frame; a worker asks for no more than it may name
+HELD_MAX = 10_000  # most leases in one frame, and so the most that a worker may hold
 LABELS_MAX = 32
 
 
 def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) -> Session:
-    """The session that a Hello opens.
+    """Builds the session for a Hello frame.
 
     Raises:
-        RequestError: with everything that is wrong in it.
+        RequestError: lists every invalid field.
     """
     faults = Violations()
     check_name(faults, "hello.worker_id", hello.worker_id)
@@ -80,7 +80,7 @@ def session_of(hello: worker_pb2.Hello, *, stream: WorkerStream, now_ms: int) ->
 
 
 def check_name(faults: Violations, field: str, name: str) -> None:
-    """Names are logged: one with a line break in it could write lines of its own."""
+    """Validates a name. Names are logged, so a line break in one could forge log lines."""
     if not 1 <= len(name) <= NAME_LENGTH_MAX or not name.isprintable():
         faults.expected(field, name, f"1 to {NAME_LENGTH_MAX} printable characters")
 

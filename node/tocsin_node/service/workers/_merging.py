@@ -48,7 +48,7 @@ class ReportMerger:
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
             return False
         if fanout.work(self._replica.state, own) > len(own.runs):
-            return False  # the group could become heavy, and all would wait for its parts
+            return False  # the group could be split, and all sessions would wait for its parts
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:
             merged = self._open = _Merged()

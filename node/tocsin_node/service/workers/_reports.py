@@ -1,7 +1,6 @@
-"""Reports of a worker: checked, as commands for the log, and what became of them.
+"""Validates a worker's reports, converts them to commands, and builds their acknowledgements.
 
-Owns the step from a frame to commands and from their results to the answer. Successes come as lists
-or as an item each, as the worker knows to say it, and mean the same.
+A worker may report successes as parallel lists or as one item each. Both forms mean the same.
 """
 
 from __future__ import annotations
@@ -23,23 +22,23 @@ from tocsin_node.service.workers._checkpoints import outcome_of
 BATCH_MAX = 1_000  # reports in one frame
 RUN_NAME_LENGTH_MAX = 512  # longer than any run's name
 GROUP_BYTES_MAX = 32 * 1024  # of results in one group, which must fit one operation of the log
-RETRY_S = 0.2  # before a report is proposed again whose outcome is open
+RETRY_S = 0.2  # delay before reports with an unknown outcome are proposed again
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
 DETAILS_BYTES_MAX = 64 * 1024
 
 
 def check_items(items: Sequence[Any], field: str, *, most: int) -> None:
-    """Raises Refusal for a frame with too many items, or with one whose run nobody can have made.
+    """Raises RequestError if a frame has too many items, or a run name of impossible length.
 
-    What a frame names goes into the log, and into the memory of the leader.
+    These limits protect the log and the leader's memory, where the names end up.
     """
     _check_count(len(items), field, most=most)
     _check_runs([item.lease.run for item in items], f"{field}.lease.run")
 
 
 def check_reports(frame: worker_pb2.Completions) -> None:
-    """Raises Refusal for a frame that no worker library sends."""
+    """Raises RequestError if a frame of reports is malformed or too large."""
     check_items(frame.items, "completions.items", most=BATCH_MAX)
     successes, field = frame.successes, "completions.successes"
     count = len(successes.runs)
@@ -68,10 +67,10 @@ def _check_runs(runs: Sequence[str], field: str) -> None:
 def commands_of(
     frame: worker_pb2.Completions, *, result_bytes_max: int, is_sharded: bool = False
 ) -> list[Complete | Release | Successes]:
-    """What the reports of a frame stand for, in their order.
+    """Converts the reports of a frame to commands, in order.
 
     Raises:
-        Refusal: one of them says nothing.
+        RequestError: a report has no outcome.
     """
 
     def is_grouped(item: worker_pb2.Completions.Item) -> bool:
@@ -98,10 +97,10 @@ def commands_of(
 def acknowledgements(
     frame: worker_pb2.Completions, results: Sequence[Result], *, in_groups: bool
 ) -> worker_pb2.CompletionAcks:
-    """The answer to a frame of reports that are in the log.
+    """Builds the acknowledgement for a frame of reports that have been applied.
 
     Args:
-        in_groups: the worker takes what is not named for applied; else each report is named.
+        in_groups: the worker treats unlisted reports as applied; otherwise all are listed.
     """
     acks = worker_pb2.CompletionAcks(seq=frame.seq, rest_applied=in_groups)
     items, successes = frame.items, frame.successes
@@ -155,7 +154,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Compl
     """The command for a report that is not part of a group.
 
     Raises:
-        Refusal: it says nothing.
+        RequestError: the report has no outcome.
     """
     run, token = item.lease.run, item.lease.fencing_token
     kind = item.WhichOneof("outcome")
@@ -185,17 +184,17 @@ def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Compl
 
 
 def _kind(text: str) -> str:
-    """A kind of error as it is logged and compared."""
+    """Truncates an error kind and makes it printable, because it is logged and compared."""
     return admission.printable(text[:ERROR_KIND_LENGTH_MAX])[:ERROR_KIND_LENGTH_MAX]
 
 
 def _retry_after_ms(seconds: int, nanos: int) -> int:
-    """A wait as milliseconds; one that no duration can be is cut to the longest that counts."""
+    """Converts a retry delay to milliseconds, clamped to the allowed range."""
     return max(0, min(seconds * 1_000 + nanos // 1_000_000, RETRY_AFTER_MS_MAX))
 
 
 def _head_and_tail(message: str) -> str:
-    """A message cut to its allowed length; what a command printed last tells most."""
+    """Shortens a message by cutting its middle, because a command's last output matters most."""
     if len(message) <= ERROR_MESSAGE_LENGTH_MAX:
         return message
     mark = "\n[...]\n"

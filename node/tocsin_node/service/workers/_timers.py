@@ -12,9 +12,9 @@ from tocsin_node.runtime.slicing import ElapsedClock, TimeSlice
 from tocsin_node.runtime.tasks import keep_running
 
 PULSE_S = 0.5  # between two checks for a silent worker
-KEEPALIVE_MS = 900  # without a frame; the answers to a worker's heartbeats normally come sooner
+KEEPALIVE_MS = 900  # idle time before a keepalive; heartbeat answers normally come sooner
 HOLD_CHECK_S = 0.02
-HOLD_MS_MAX = 700  # after the previous write; a worker looks for another leader after a second
+HOLD_MS_MAX = 700  # longest hold since the last write; workers fail over after a second
 
 
 class Timed(Protocol):
@@ -59,7 +59,7 @@ class SessionTimers:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def writes(self, stream: Timed) -> None:
-        """Notes that a stream begins to write all that waits."""
+        """Records that a stream starts to write its queued frames."""
         self._written_ms[stream] = self._clock.elapsed_ms()
         self._written_ms.move_to_end(stream)
         self._held.pop(stream, None)

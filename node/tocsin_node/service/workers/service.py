@@ -30,16 +30,16 @@ from tocsin_node.service.workers._merging import ReportMerger
 from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.stream import SessionStream
 
-REDIRECT_RETRY_MS = 50  # while nobody is known to lead; a successor is known a moment later
+REDIRECT_RETRY_MS = 50  # suggested while no leader is known; one usually is a moment later
 
 SESSIONS_MAX = 10_000
 DRAIN_REASON_LENGTH_MAX = 256
 
-_BETWEEN = "\0"  # the ids in the token of a page; no id has it
+_BETWEEN = "\0"  # separates the ids in a page token; no id contains it
 
 
 class WorkerService:
-    """The worker sessions of one replica."""
+    """Serves the worker sessions of one node."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, leases: Leases) -> None:
         self.replica = replica
@@ -142,11 +142,11 @@ class WorkerService:
         return worker_pb2.RemoveHostResponse()
 
     def leads(self) -> bool:
-        """Whether sessions begin here: the node serves as leader and its loops run."""
+        """Whether this node accepts sessions: it serves as leader and its dispatcher runs."""
         return self.replica.engine.is_serving and self.dispatcher.started
 
     def redirect(self) -> worker_pb2.SessionResponse:
-        """Where to go instead; to nobody while this node knows none but itself."""
+        """A redirect to the leader, or a retry delay if no other node is known to lead."""
         engine = self.replica.engine
         frame = worker_pb2.SessionResponse(redirect=worker_pb2.Redirect(term=engine.term))
         addresses = engine.members.addresses("api")
