@@ -1,8 +1,4 @@
-"""Checks calendars, as jobs.py does jobs: what passes here can be evaluated on every node.
-
-Owns the rules for the text of dates, times of day and expressions, and turns a proto calendar into
-the `CalendarSpec` that goes into the log. Refuses to look at the state and at the clock.
-"""
+"""Validates a proto calendar and converts it to a `CalendarSpec` that every node can evaluate."""
 
 from __future__ import annotations
 
@@ -31,7 +27,7 @@ _WEEKDAYS = {
 def calendar_spec(
     calendar: calendar_pb2.Calendar, faults: Violations, *, field: str = "calendar"
 ) -> CalendarSpec:
-    """What a calendar's author defines; meaningless once `faults` has grown.
+    """Converts a calendar's user-defined fields. The result is invalid if violations were added.
 
     Fields that the server sets are ignored, so that a calendar that was read can be sent back.
     """

@@ -14,11 +14,11 @@ printable = escape
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """One thing that is wrong with a request.
+    """One invalid field of a request.
 
     Attributes:
         field: its path in the request, such as `job.schedules[0].cron`.
-        message: what was found there and what is allowed.
+        message: the value that was found, and what is allowed.
         reason: FIELD_INVALID, BAD_CRON, BAD_TIME_ZONE, PAYLOAD_TOO_LARGE or PAGE_TOKEN_INVALID.
     """
 
@@ -28,13 +28,13 @@ class Violation:
 
 
 class RequestError(Exception):
-    """A request that is not carried out; nothing was changed by it.
+    """The error with which a request fails.
 
     Attributes:
-        reason: stable UPPER_SNAKE word, a key of the table in service/status.py.
-        message: one line for people.
-        violations: for bad requests, everything that is wrong.
-        detail: further facts by name, such as `current_etag`.
+        reason: a stable UPPER_SNAKE code; a key of the table in service/status.py.
+        message: one line for the user.
+        violations: every invalid field, for bad requests.
+        detail: metadata for programs, such as `current_etag`.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class RequestError(Exception):
 
 
 class Violations:
-    """Collects what is wrong with one request."""
+    """Collects the violations of one request."""
 
     def __init__(self) -> None:
         self.found: list[Violation] = []
@@ -67,7 +67,7 @@ class Violations:
         self.add(field, f"got {shown(got)}, allowed: {allowed}")
 
     def refuse_if_any(self) -> None:
-        """Raises RequestError with what was found, under the one reason that all share, if they do.
+        """Raises RequestError if there are violations. It uses their reason if they share one.
 
         Only the first FAULTS_SHOWN_MAX are listed; service/status.py limits the size in bytes.
         """
@@ -83,7 +83,7 @@ class Violations:
 
 
 def refuse_field(field: str, got: object, allowed: str) -> RequestError:
-    """The refusal of a request with one bad field."""
+    """The error for a request with one invalid field."""
     faults = Violations()
     faults.expected(field, got, allowed)
     violation = faults.found[0]
@@ -91,7 +91,7 @@ def refuse_field(field: str, got: object, allowed: str) -> RequestError:
 
 
 def shown(value: object) -> str:
-    """A value as a message shows it: short, and with nothing in it that acts on a terminal."""
+    """Formats a value for an error message: shortened, and without control characters."""
     if value is None or value == "":
         return "nothing"
     if isinstance(value, str):

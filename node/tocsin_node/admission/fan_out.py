@@ -20,7 +20,7 @@ _LABEL = re.compile(r"[A-Za-z0-9._/:-]{1,63}")
 
 
 def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int) -> FanOut | None:
-    """None for a job whose runs have no children."""
+    """Validates a job's fan-out. Returns None for a job whose runs have no children."""
     has_parts, has_hosts = job.HasField("parts"), job.HasField("each_host")
     has_wait = bool(job.host_wait.seconds or job.host_wait.nanos)
     if has_wait and not has_hosts:

@@ -24,7 +24,7 @@ FILTER_CHARS_MAX = 1_024
 PAGE_SIZE_DEFAULT = 100
 PAGE_SIZE_MAX = 1_000
 
-# What protobuf says a Duration and a Timestamp may hold at most.
+# The ranges that protobuf allows for a Duration and a Timestamp.
 DURATION_S_MAX = 315_576_000_000
 TIMESTAMP_S_MIN = -62_135_596_800  # year 1
 TIMESTAMP_S_MAX = 253_402_300_799  # year 9999
@@ -57,7 +57,7 @@ REQUEST_ID_ALLOWED = "1 to 64 of A-Z a-z 0-9 _ -; the id makes the request safe 
 
 
 def job_name(text: str, field: str, faults: Violations) -> str:
-    """The full name of a job, with the namespace that it may leave out."""
+    """Validates a job name, and adds the default namespace if it has none."""
     name = full_name(text)
     if not name:
         faults.expected(field, text, NAME_ALLOWED)
@@ -65,14 +65,14 @@ def job_name(text: str, field: str, faults: Violations) -> str:
 
 
 def full_name(text: str) -> str:
-    """The same; empty if no job can have that name."""
+    """Like `job_name`, but returns "" for an invalid name."""
     if FULL_NAME.fullmatch(text):
         return text
     return f"{DEFAULT_NAMESPACE}/{text}" if NAME_PART.fullmatch(text) else ""
 
 
 def run_name(text: str, field: str, faults: Violations) -> str:
-    """The full name of a run, with the namespace that it may leave out."""
+    """Validates a run name, and adds the default namespace if it has none."""
     parts = text.split("/", 3)
     *job, run = parts
     if (
@@ -86,7 +86,7 @@ def run_name(text: str, field: str, faults: Violations) -> str:
 
 
 def calendar_name(text: str, field: str, faults: Violations) -> str:
-    """The full name of a calendar, with the namespace that it may leave out."""
+    """Validates a calendar name, and adds the default namespace if it has none."""
     parts = text.split("/", 2)
     if len(parts) > 2 or not all(map(NAME_PART.fullmatch, parts)):
         faults.expected(field, text, _CALENDAR_ALLOWED)
@@ -96,14 +96,14 @@ def calendar_name(text: str, field: str, faults: Violations) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Parent:
-    """What a list is restricted to: a job, a namespace, or, both empty, nothing."""
+    """The job or namespace that a list is restricted to. If both are empty, it lists all."""
 
     namespace: str = ""
     job: str = ""  # full name
     permitted: frozenset[str] | None = None  # the namespaces open to the caller; None: all
 
     def holds(self, job_name: str) -> bool:
-        """Whether a job, by its full name, is within."""
+        """Whether the job with this full name is included."""
         if self.permitted is not None and job_name.partition("/")[0] not in self.permitted:
             return False
         if self.job:
@@ -112,7 +112,7 @@ class Parent:
 
 
 def parent(text: str, field: str, faults: Violations, *, job_allowed: bool) -> Parent:
-    """Reads `{namespace}/{job}`, where that is allowed, `{namespace}` or nothing."""
+    """Parses `{namespace}`, an empty string or, if `job_allowed`, `{namespace}/{job}`."""
     if not text:
         return Parent()
     parts = text.split("/", 2)
@@ -133,7 +133,7 @@ def request_id(text: str, faults: Violations) -> str:
 
 
 def note(text: str, field: str, faults: Violations) -> str:
-    """Text for people: one line of characters that can be seen."""
+    """Validates free text, which must be one line of printable characters."""
     if len(text) > NOTE_CHARS_MAX or not text.isprintable():
         faults.expected(field, text, f"at most {NOTE_CHARS_MAX} printable characters")
     return text
@@ -161,7 +161,7 @@ def payload(data: bytes, field: str, faults: Violations, *, bytes_max: int) -> b
 
 
 def duration_ms(value: Duration, field: str, faults: Violations, *, least: int, most: int) -> int:
-    """A length in whole milliseconds within bounds; at a fault, the lower bound."""
+    """Validates a duration and returns its milliseconds, or `least` if it is invalid."""
     seconds, nanos = value.seconds, value.nanos
     bounds = f"{duration_text(least)} to {duration_text(most)}"
     if abs(seconds) > DURATION_S_MAX:
@@ -181,7 +181,7 @@ def duration_ms(value: Duration, field: str, faults: Violations, *, least: int, 
 
 
 def time_ms(value: Timestamp, field: str, faults: Violations) -> int:
-    """An instant in UTC milliseconds, cut to the millisecond; at a fault, the epoch."""
+    """Validates a timestamp and returns it in whole UTC milliseconds, or 0 if it is invalid."""
     seconds, nanos = value.seconds, value.nanos
     if not TIMESTAMP_S_MIN <= seconds <= TIMESTAMP_S_MAX or not 0 <= nanos <= 999_999_999:
         faults.add(
@@ -193,7 +193,7 @@ def time_ms(value: Timestamp, field: str, faults: Violations) -> int:
 
 
 def duration_text(length_ms: int) -> str:
-    """A length in the largest unit that says it exactly."""
+    """Formats a duration in the largest unit that represents it exactly."""
     for unit, size_ms in (("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", SECOND_MS)):
         if length_ms and length_ms % size_ms == 0:
             return f"{length_ms // size_ms}{unit}"

@@ -85,7 +85,7 @@ _EVENT = from_proto(set(EventKind) - {EventKind.SUMMARY}, run_pb2.EventKind)
 _DST_GAP = from_proto(("skip", "next", "shift"), job_pb2.DstGap)
 _DST_FOLD = from_proto(("first", "second", "both"), job_pb2.DstFold)
 _ON_EXCLUDED = {0: OnExcluded.SKIP} | from_proto(OnExcluded, job_pb2.OnExcluded)
-# Fields of a stored schedule, as the proto calls them.
+# The proto field name for each field of a stored schedule.
 _PROTO_FIELDS = {
     "every_ms": "every",
     "at_time_ms": "at",
@@ -102,7 +102,7 @@ _T = TypeVar("_T")
 def job_spec(
     job: job_pb2.Job, faults: Violations, config: Config, *, field: str = "job"
 ) -> JobSpec:
-    """What the job's author defines, complete; meaningless once `faults` has grown.
+    """Converts a job's user-defined fields. The result is invalid if violations were added.
 
     Fields that the server sets are ignored, so that a job that was read can be sent back.
     """
@@ -217,7 +217,7 @@ class SpecReader:
         self._schedules: dict[tuple[bytes, ...], tuple[Schedule, ...]] = {}
 
     def read(self, job: job_pb2.Job, faults: Violations, field: str) -> JobSpec:
-        """The definition without its payload; meaningless once `faults` has grown."""
+        """The definition without its payload. It is invalid if violations were added."""
         rest: Message = job_pb2.Job()
         rest.CopyFrom(job)
         for name in self._OWN:
@@ -255,11 +255,11 @@ class SpecReader:
 def exclusions(
     names: Sequence[str], job_name: str, field: str, faults: Violations, *, strict: bool = True
 ) -> tuple[str, ...]:
-    """The calendars that a job names, in full and in order.
+    """Validates the calendars that a job uses, and returns their full names in order.
 
     Args:
-        job_name: of the job, for its namespace.
-        strict: they must be of that namespace.
+        job_name: the job, whose namespace is the default.
+        strict: the calendars must be in the job's namespace.
     """
     if len(names) > EXCLUSIONS_MAX:
         faults.add(field, f"got {len(names)} calendars, allowed: at most {EXCLUSIONS_MAX}")
@@ -290,7 +290,7 @@ def on_excluded(value: int, names: Sequence[str], field: str, faults: Violations
 def schedules(
     items: Collection[job_pb2.Schedule], field: str, faults: Violations
 ) -> tuple[Schedule, ...]:
-    """The schedules of a job; those with faults are left out, and none is read of too many."""
+    """Validates a job's schedules. Invalid ones are left out, and all if there are too many."""
     if len(items) > SCHEDULES_MAX:
         faults.add(field, f"got {len(items)} schedules, allowed: at most {SCHEDULES_MAX}")
         return ()
@@ -304,7 +304,7 @@ def _schedule(item: job_pb2.Schedule, field: str, faults: Violations) -> Schedul
     if kind is None:
         faults.add(field, "got none of cron, every and at, allowed: one of them")
         return None
-    longest_ms = DURATION_S_MAX * SECOND_MS  # validate_schedule knows the bounds, and says them
+    longest_ms = DURATION_S_MAX * SECOND_MS  # validate_schedule checks the real bounds
     schedule = Schedule(
         kind=ScheduleKind(kind),
         cron=item.cron,
@@ -377,7 +377,7 @@ def _retry(job: job_pb2.Job, config: Config, field: str, faults: Violations) -> 
         least=0,
         most=BACKOFF_MS_MAX,
     )
-    # A first wait above the usual longest one lifts that too, unless both were given.
+    # An initial backoff above the default maximum raises that maximum, unless it is set.
     max_ms = _length_or(
         given,
         "max_backoff",
@@ -472,7 +472,7 @@ def _max_runs(value: int, field: str, faults: Violations) -> int:
 
 
 def _start_deadline(job: job_pb2.Job, field: str, faults: Violations) -> int | None:
-    """None: no deadline, as a length of zero also says."""
+    """The start deadline in milliseconds; None if it is unset or zero."""
     given = job.start_deadline
     if not (given.seconds or given.nanos):
         return None
@@ -494,7 +494,7 @@ def _concurrency_key(text: str, field: str, faults: Violations) -> str:
 
 
 def _per_key(job: job_pb2.Job, field: str, faults: Violations) -> int:
-    """One at a time, unless the job says otherwise; without a key there is nothing to count."""
+    """The concurrency limit per key, which defaults to 1 and needs a concurrency key."""
     value = job.max_concurrent_per_key
     if value and not job.concurrency_key:
         faults.expected(field, value, "only with a concurrency_key")
@@ -587,7 +587,7 @@ def _names_program(payload: bytes) -> bool:
 
 
 def _watched(job: job_pb2.Job, field: str, faults: Violations) -> tuple[str, ...]:
-    """The jobs that a subscription watches, in full and in order; all of its own namespace."""
+    """The full names of the jobs that a subscription watches, which must be in its namespace."""
     namespace = namespace_of(job.name) if "/" in job.name else DEFAULT_NAMESPACE
     found: list[str] = []
     for number, text in enumerate(job.notify.jobs):
@@ -632,7 +632,7 @@ def _enum(
     *,
     faults: Violations,
 ) -> _T:
-    """The meaning of an enum; 0 is the default, and numbers of a newer release are refused."""
+    """Converts an enum number. 0 gives the default, and unknown numbers are rejected."""
     if value == 0:
         return default
     if value not in known:

@@ -116,7 +116,7 @@ def forwarding_error(error: grpc.aio.AioRpcError) -> ConnectionLost | ForwardedE
 
 
 async def _is_connected(channel: grpc.aio.Channel, timeout: float) -> bool:
-    """Waits for the connection, so that a leader that is gone is told from a call that broke."""
+    """Waits for a connection, to tell an unreachable leader from a call that was interrupted."""
     if channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY:
         return True
     try:

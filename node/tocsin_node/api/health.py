@@ -1,7 +1,7 @@
-"""The standard health service: "" says that the node is up, `tocsin.leader` that it leads.
+"""The standard health service: "" reports that the node is up, `tocsin.leader` that it leads.
 
-The second lets plain clients find the leader: round_robin over all nodes with a health check for
-`tocsin.leader`. It is a hint for routing, never proof of leadership.
+Plain gRPC clients can find the leader with round_robin over all nodes and a health check for
+`tocsin.leader`. That is a routing hint, never proof of leadership.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 
 
 class Health:
-    """What the node's health service answers; starts with a node that is up and does not lead."""
+    """The node's health status. Initially the node is up and does not lead."""
 
     def __init__(self) -> None:
         self._servicer = health_aio.HealthServicer()
@@ -29,5 +29,5 @@ class Health:
         await self._servicer.set(LEADER_SERVICE, _SERVING if serves else _NOT_SERVING)
 
     async def shut_down(self) -> None:
-        """From here on nothing is reported as serving."""
+        """Reports every service as not serving from now on."""
         await self._servicer.enter_graceful_shutdown()

@@ -9,7 +9,7 @@ from tocsin_node.service.context import CallContext
 
 AUTHORIZATION_KEY = "authorization"
 FORWARDED_KEY = "tocsin-forwarded"  # id of the node that forwarded
-CLUSTER_ID_KEY = "tocsin-cluster-id"  # of the cluster that the caller means, if it knows
+CLUSTER_ID_KEY = "tocsin-cluster-id"  # the cluster that the caller expects, if any
 REQUEST_TIME_KEY = "tocsin-request-time"  # when the caller first sent a request, UTC milliseconds
 LEADER_ID_KEY = "tocsin-leader-id"
 LEADER_ADDRESS_KEY = "tocsin-leader-address"

@@ -17,7 +17,7 @@ from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.routing import ConnectionLost
 
 PING_PATH = "/tocsin.internal.Shards/Ping"
-PING_AFTER_S = 1.0  # without an answer to a call
+PING_AFTER_S = 1.0  # a process is pinged when a call to it takes this long
 PING_TIMEOUT_S = 1.5
 PREFER_OWN_S = 0.05  # head start of this host's process
 RECHECK_MS = 10_000  # after which this host's process is preferred again, if it answers

@@ -1,9 +1,9 @@
 """The audit: recomputes a job's nominal times and compares them with its ledger.
 
-Owns the comparison. It works outside the state machine, from what the state keeps: which version of
-the definition governed which span of time, and what was decided. For each version it asks the
-timetable anew, so a lost or doubled outcome shows as a fault. Refuses to repair anything, to read
-the clock, and to look at the state while it works: it is given copies, since the state goes on.
+The state records which version of the definition was in effect for each span of time, and the
+outcome of each occurrence. The audit evaluates each version's schedules again, so a lost or
+duplicate outcome shows as a fault. It repairs nothing. It works on a copy, because the state
+changes while it runs.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ from tocsin_node.schedule import Exclusion, exclusion_of
 _RAN = (Outcome.RUN, Outcome.COALESCED)
 _UNSUCCESSFUL = (RunState.FAILED, RunState.CANCELLED)
 _PASSED_OVER = ("pause", "max_runs")
-FAULTS_MAX = 1_000  # that are described; all are counted
+FAULTS_MAX = 1_000  # most faults that are listed; all are counted
 
 
 class FaultKind(enum.StrEnum):
     HOLE = "HOLE"  # nominal times without an outcome
-    EXTRA = "EXTRA"  # an outcome for what is no nominal time
-    REPEATED = "REPEATED"  # a second outcome
-    VERSION = "VERSION"  # decided under another version than the one that governed it
-    COUNT = "COUNT"  # a range that counts other than what it holds
-    EXCLUSION = "EXCLUSION"  # said to be excluded, or not, other than the calendars say
+    EXTRA = "EXTRA"  # an outcome for a time that is not on the schedule
+    REPEATED = "REPEATED"  # two outcomes for one time
+    VERSION = "VERSION"  # decided under a version that was not in effect
+    COUNT = "COUNT"  # a range's count differs from its number of nominal times
+    EXCLUSION = "EXCLUSION"  # the ledger and the calendars disagree about an exclusion
     MATCHER = "MATCHER"  # the cron matcher and croniter disagree; see cross_check.py
 
 
@@ -55,13 +55,13 @@ class Fault:
     kind: FaultKind
     from_ms: int
     to_ms: int
-    count: int  # nominal times concerned; 0 where there is none
+    count: int  # nominal times affected, possibly 0
     message: str
 
 
 @dataclass(slots=True)
 class Audit:
-    """What was compared: the nominal times in (after_ms, through_ms]."""
+    """The findings for the nominal times in (after_ms, through_ms]."""
 
     after_ms: int
     through_ms: int
@@ -86,26 +86,26 @@ class Audit:
 
 @dataclass(frozen=True, slots=True)
 class Book:
-    """Copies of what an audit of one job needs."""
+    """A copy of one job's ledger and definitions, which stays valid while the state changes."""
 
     job: Job
-    floor_ms: int  # the audit can answer for every nominal time after this one
+    floor_ms: int  # the history is complete after this time
     ranges: tuple[Range, ...]
-    spans: tuple[Span, ...]  # with the present version's at the end
+    spans: tuple[Span, ...]  # when each version was in effect; the current one is last
     specs: Mapping[int, JobSpec]  # by version
-    calendars: Mapping[int, tuple[CalendarSpec, ...]]  # that each version was planned under
+    calendars: Mapping[int, tuple[CalendarSpec, ...]]  # by version
 
     def exclusion(self, version: int) -> Exclusion | None:
-        """What the calendars of a version exclude; None if it names none."""
+        """The times that a version's calendars exclude; None if it has no calendars."""
         calendars = self.calendars[version]
         return exclusion_of(calendars) if calendars else None
 
 
 def open_book(state: State, name: str) -> Book:
-    """Copies what the state keeps of a job's decisions."""
+    """Copies a job's history from the state."""
     job, ledger = state.jobs[name], state.ledger[name]
     spans = (*ledger.spans, Span(job.version, job.version_mark_time_ms, job.mark_time_ms))
-    # Of the first version all is known that the ledger knows, also `at` times before the creation.
+    # The first version also covers `at` times that were already past when the job was created.
     is_first = spans[0].version == job.uid
     floor_ms = ledger.floor_ms if is_first else max(ledger.floor_ms, spans[0].from_ms)
     specs = {span.version: state.definition(name, span.version) for span in spans}
@@ -114,7 +114,7 @@ def open_book(state: State, name: str) -> Book:
 
 
 def span_of(book: Book, time_ms: int) -> Span | None:
-    """The span of the version that governed an instant; None below the floor and past the mark."""
+    """The span of the version in effect at a time; None below the floor or after the mark."""
     if not book.floor_ms < time_ms <= book.job.mark_time_ms:
         return None
     for span in book.spans:
@@ -131,16 +131,16 @@ def audit(
     most: int | None = None,
     result_at: Callable[[int, Range], RunState | None] | None = None,
 ) -> Iterator[Audit]:
-    """Compares the nominal times in (after_ms, until_ms], as far as the book goes.
+    """Compares the nominal times in (after_ms, until_ms] with the ledger, between floor and mark.
 
     Args:
-        after_ms, until_ms: None: from the floor, to the mark.
-        most: end after about this many nominal times; `through_ms` then says how far it came.
+        after_ms, until_ms: default to the ledger's floor and the job's mark.
+        most: stop after about this many nominal times; `through_ms` is then the last one.
         result_at: gives the result of a nominal time in its range; without it, none are counted.
 
     Yields:
-        The same Audit after each nominal time and each range, so that the caller can give way; it
-        is complete when the iterator ends.
+        The same Audit after each nominal time and each range, so that the caller can pause. It is
+            complete when the iterator ends.
     """
     after_ms = book.floor_ms if after_ms is None else max(after_ms, book.floor_ms)
     until_ms = book.job.mark_time_ms if until_ms is None else min(until_ms, book.job.mark_time_ms)
@@ -167,7 +167,7 @@ def audit(
 
 
 def _hole(found: Audit, times: _Times, *, before_ms: int) -> Iterator[Audit]:
-    """Takes the nominal times before an instant, none of which has an outcome."""
+    """Consumes the nominal times before `before_ms`, and reports them as having no outcome."""
     taken = yield from _take(found, times, before_ms - 1)
     if taken:
         first_ms, count = taken[0][0], len(taken)
@@ -178,9 +178,9 @@ def _hole(found: Audit, times: _Times, *, before_ms: int) -> Iterator[Audit]:
 def _compare(
     found: Audit, times: _Times, kept: Range
 ) -> Generator[Audit, None, list[tuple[int, int]]]:
-    """Takes and returns the nominal times inside a range, and reports how it differs from them.
+    """Consumes and returns the nominal times in a ledger range, and reports any mismatch.
 
-    A range that reaches beyond what is compared is held to nothing outside of it.
+    The ends and count are not checked for a range that extends beyond the audited period.
     """
     taken = yield from _take(found, times, kept.to_ms)
     yield found
@@ -211,7 +211,7 @@ def _compare(
 def _take(
     found: Audit, times: _Times, until_ms: int
 ) -> Generator[Audit, None, list[tuple[int, int]]]:
-    """Takes nominal times with their versions, up to an instant or until enough are compared."""
+    """Consumes nominal times, with their versions, up to `until_ms` or the audit's limit."""
     taken: list[tuple[int, int]] = []
     while times.next_ms is not None and times.next_ms <= min(until_ms, found.through_ms):
         taken.append((times.next_ms, times.version))
@@ -223,7 +223,7 @@ def _take(
 
 
 class _Times:
-    """The nominal times that the versions name in (after_ms, until_ms], each in its span."""
+    """A cursor over the nominal times in (after_ms, until_ms], by the version then in effect."""
 
     def __init__(self, book: Book, after_ms: int, until_ms: int, most: int | None) -> None:
         self._walk = chain.from_iterable(
@@ -237,9 +237,9 @@ class _Times:
         self.next_ms, self.version = next(self._walk, (None, 0))
 
     def agrees(self, kept: Range, time_ms: int, version: int) -> bool:
-        """Whether a range says of a nominal time that it is excluded, if and only if it is.
+        """Whether a ledger range and the calendars agree on whether a nominal time is excluded.
 
-        What a pause or `max_runs` passed over is not told apart.
+        An excluded time may also be recorded as skipped by a pause or `max_runs`.
         """
         exclusion = self._book.exclusion(version)
         said = kept.outcome is Outcome.SKIPPED and kept.reason == EXCLUDED
@@ -250,7 +250,7 @@ class _Times:
         return said or (kept.outcome is Outcome.SKIPPED and kept.reason in _PASSED_OVER)
 
     def advance(self) -> bool:
-        """Goes to the next one; whether as many were taken as were asked for."""
+        """Moves to the next time. Returns whether the limit `most` ends the audit early."""
         self.next_ms, self.version = next(self._walk, (None, 0))
         if self._left is None:
             return False
@@ -262,7 +262,7 @@ def times_of(book: Book, span: Span, after_ms: int, until_ms: int) -> Iterator[i
     """The nominal times of one version in its span."""
     spec, until_ms = book.specs[span.version], min(span.until_ms, until_ms)
     if span.version == book.job.uid:
-        # Before its creation a job has only the `at` times that were past already.
+        # Before its creation, a job's only nominal times are its past `at` times.
         past_ms = planner.past_times(spec, span.from_ms)
         yield from (time_ms for time_ms in past_ms if after_ms < time_ms <= until_ms)
     yield from planner.nominal_times(

@@ -1,7 +1,7 @@
-"""What a backfill runs next: the occurrences of its range that never ran, a piece at a time.
+"""Finds the occurrences that a backfill runs next, in bounded steps.
 
-It works on the leader, from the state and the timetable, and decides nothing:
-core/rules/backfill.py checks each piece against the ledger.
+The leader calls this with the current state. core/rules/backfill.py checks each step against the
+ledger.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from tocsin_node.planning.audit import Book, open_book, times_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import exclusion_of
 
-LOOKED_AT_MAX = 2_000  # nominal times for one piece, where calendars exclude them
+LOOKED_AT_MAX = 2_000  # most excluded nominal times that one step skips
 
-# A nominal time, the range of the ledger that it is in, and whether no calendar excludes it.
+# A nominal time, its ledger range, and whether the calendars allow it.
 Candidate = tuple[int, Range | None, bool]
 
 
 def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]:
-    """The nominal times of an order after an instant that it may be about, in order.
+    """Yields the nominal times after `after_ms` that a backfill may run, in order.
 
-    The state may go on meanwhile: they are those of the moment of the call.
+    It works on a copy of the job's history, so the state may change during the iteration.
     """
     book = open_book(state, order.job)
     until_ms = min(order.to_ms, book.job.mark_time_ms)
@@ -66,7 +66,7 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
 
 
 def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | AdvanceWide | None:
-    """The next neighbouring occurrences of a backfill, at most `room`; None: there is none left."""
+    """The command for a backfill's next consecutive occurrences, up to `room`; None if done."""
     order = Order.read(change.subject)
     times: list[int] = []
     within: Range | None = None
@@ -89,7 +89,7 @@ def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | Adva
 
 
 def _divided(state: State, name: str, command: BackfillRuns, kept: Range) -> BackfillRuns:
-    """The command with what is left of the range on both sides; a count is exact up to 1,000."""
+    """Adds the parts of the ledger range before and after the times, counted up to 1,000."""
     book, times = open_book(state, name), command.times
     before = list(islice(_within(book, kept, kept.from_ms - 1, times[0] - 1), COUNT_EXACT_MAX))
     after = list(islice(_within(book, kept, times[-1], kept.to_ms), COUNT_EXACT_MAX))

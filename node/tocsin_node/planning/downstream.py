@@ -27,7 +27,7 @@ class TooLarge(Exception):
 @dataclass(slots=True)
 class Plan:
     jobs: list[RerunJob] = field(default_factory=list)  # the backfilled job first
-    denied: list[str] = field(default_factory=list)  # need one of them, but may not be run
+    denied: list[str] = field(default_factory=list)  # dependants that the caller may not run
 
 
 def plan_rerun(
@@ -83,7 +83,7 @@ def _downstream_jobs(
 
 
 def _affected(job: Job, need: Need, upstream: Job | None, times: list[int]) -> Iterator[int]:
-    """The past times of a job that need one of these upstream times; 0 for each that does not."""
+    """Yields the past times of a job that need one of these upstream times, and 0 for others."""
     if upstream is None or not times:
         return
     spec, table = job.template, windows.timetable(job)
@@ -115,7 +115,7 @@ def _skipping_calendars(state: State, job: Job) -> Exclusion | None:
 def unmet_because_of(
     state: State, runs: Iterable[Run], may_run: Callable[[str], bool]
 ) -> Iterator[str]:
-    """The runs that failed for their needs and need these runs, directly or not; "" is a pause."""
+    """Yields the runs that failed because they need these, even indirectly, or "" to pause."""
     judge, queue, seen = Judge(state), list(runs), set[str]()
     while queue:
         cause = queue.pop(0)

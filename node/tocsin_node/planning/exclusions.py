@@ -1,13 +1,13 @@
-"""What has come due, and what comes next, of a job that names exclusion calendars.
+"""Plans the occurrences of a job that uses exclusion calendars.
 
-Owns how decisions are cut where a calendar begins or ends to exclude. The planner asks it instead
-of the timetable; all words are the planner's. With `on_excluded: skip` an excluded nominal time is
-recorded as skipped, together with the next one that is decided. With `next` it is due at the next
-instant that is not excluded; its name stays. Of those that meet there, each is an occurrence of its
-own, up to `MOVED_MAX`; the last one covers the rest.
+The planner uses `FilteredTimetable` in place of the job's timetable. With `on_excluded: skip`, an
+excluded nominal time is recorded as skipped when the next one is decided. With `next`, it keeps its
+name and is due at the next allowed instant. Up to `MOVED_MAX` times that move to one instant stay
+separate occurrences, and the last of them covers the rest.
 
-Nothing here costs time in proportion to the occurrences that were missed, only to the stretches
-that they are cut into, and both are bounded: what is left then is decided by the next command.
+A stretch is a series of consecutive nominal times that are all excluded or all allowed. The work
+grows with the number of stretches, not of missed occurrences. It is bounded for each command, and
+the next command decides the remainder.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules.calendars import EXCLUDED
 from tocsin_node.schedule import Exclusion, Timetable, exclusion_of, jitter_ms
 
-COUNT_EXACT_MAX = 1_000  # nominal times of one stretch are counted exactly up to here
-STRETCHES_MAX = 500  # that one command decides
-WALK_MAX = 5_000  # nominal times that one command looks at each by itself
-MOVED_MAX = 100  # moved to one instant, each an occurrence of its own
-# Excluded nominal times that are jumped over in search of one that is not. Then the job is planned
-# at an excluded one, where those up to it are recorded, and the search goes on.
+COUNT_EXACT_MAX = 1_000  # a stretch's nominal times are counted exactly up to this many
+STRETCHES_MAX = 500  # most stretches that one command decides
+WALK_MAX = 5_000  # most nominal times that one command examines individually
+MOVED_MAX = 100  # most separate occurrences that are moved to one instant
+# Most excluded times that one search for an allowed time skips. The job is then planned at an
+# excluded time, where the skipped ones are recorded and the search continues.
 SEARCH_MAX = 100
-MEMO_MAX = 512  # searches that are remembered for some calendars
-KEPT_SEARCH_MAX = 300  # of the same, on the way back to the newest ones for `misfire: all`
+MEMO_MAX = 512  # cached searches for each set of calendars
+KEPT_SEARCH_MAX = 300  # like `SEARCH_MAX`, for the backward search of `misfire: all`
 
 
 class FilteredTimetable:
-    """A job's timetable and what its calendars make of it."""
+    """A job's timetable, with its exclusion calendars applied."""
 
     def __init__(
         self, name: str, spec: JobSpec, anchor_time_ms: int, calendars: Sequence[CalendarSpec]
@@ -63,7 +63,7 @@ class FilteredTimetable:
         return Plan(mark_ms, None if due_ms is None else next_ms, due_ms)
 
     def due_until_ms(self, mark_ms: int, now_ms: int) -> int:
-        """The newest instant whose nominal times are due; before the mark when there is none."""
+        """The time up to which nominal times are due now; before the mark if none is."""
         until_ms = now_ms - self._offset_ms
         if not self._moves:
             return until_ms
@@ -73,14 +73,14 @@ class FilteredTimetable:
     def decide(
         self, job: Job, *, until_ms: int, now_ms: int, most: int
     ) -> tuple[tuple[Decision, ...], int, bool]:
-        """Decides the nominal times from the mark up to an instant, the oldest first.
+        """Decides the nominal times after the job's mark, oldest first.
 
         Args:
-            until_ms: newest nominal time to decide; with those that are not due yet.
-            most: end after about this many decisions.
+            until_ms: the last nominal time to decide, even if it is not due yet.
+            most: stop after about this many decisions.
 
         Returns:
-            The decisions, the mark that they lead to, and whether that is all.
+            The decisions, the new mark, and whether everything up to `until_ms` is decided.
         """
         decisions: list[Decision] = []
         mark_ms = job.mark_time_ms
@@ -99,7 +99,7 @@ class FilteredTimetable:
         return tuple(decisions), mark_ms, next_ms is None or next_ms > until_ms
 
     def _on_time(self, next_ms: int, until_ms: int) -> list[Decision]:
-        """Decides one nominal time, or with it all others of the same stretch of exclusion."""
+        """Decides one allowed nominal time, or the whole excluded stretch that starts with it."""
         allowed_s = self._exclusion.next_allowed(next_ms // SECOND_MS)
         if allowed_s is not None and allowed_s * SECOND_MS == next_ms:
             late = next_ms in self._table.late_ms
@@ -119,11 +119,11 @@ class FilteredTimetable:
         return [*own, Decision(newest_ms, due_ms, stretches=(rest,))]
 
     def _misfired(self, mark_ms: int, until_ms: int) -> tuple[list[Decision], int, bool]:
-        """What the misfire policy makes of the nominal times after the mark and up to an instant.
+        """Applies the misfire policy to the nominal times in (mark_ms, until_ms].
 
         Returns:
-            The decisions, the last time that they decide, and whether all is decided that is late;
-            excluded times at the end may be left, which are decided like those on time.
+            The decisions, the last time that they decide, and whether all late times are decided.
+            Trailing excluded times may remain, and are then decided like those on time.
         """
         policy = self._spec.misfire
         kept = self._newest(mark_ms, until_ms) if policy is Misfire.ALL else []
@@ -139,7 +139,7 @@ class FilteredTimetable:
         if not complete:
             return decisions, mark_ms, False
         for time_ms in kept:
-            # Whatever lies between two of the newest that are not excluded, is.
+            # The kept times are consecutive allowed ones, so any between them are excluded.
             between, complete = self._stretches(mark_ms, time_ms - SECOND_MS)
             if not complete:
                 return [*decisions, _skipped(between)], between[-1].to_ms, False
@@ -149,7 +149,7 @@ class FilteredTimetable:
         return decisions, mark_ms, True
 
     def _latest(self, stretches: list[Behind]) -> Decision:
-        """One late run that covers all that is not excluded; or nothing but what is."""
+        """One late run that covers all allowed times, or a skip if all times are excluded."""
         at = max((n for n, one in enumerate(stretches) if not one.excluded), default=None)
         if at is None:
             return _skipped(stretches)
@@ -181,10 +181,10 @@ class FilteredTimetable:
         return found[::-1]
 
     def _stretches(self, mark_ms: int, until_ms: int) -> tuple[list[Behind], bool]:
-        """The nominal times in (mark, until], cut where what is skipped begins and ends.
+        """Splits the nominal times in (mark_ms, until_ms] into stretches.
 
         Returns:
-            Neighbours that differ in whether they are excluded, and whether these are all.
+            Alternating excluded and allowed stretches, and whether they reach `until_ms`.
         """
         found: list[Behind] = []
         looked_at = steps = 0
@@ -202,7 +202,7 @@ class FilteredTimetable:
         return found, True
 
     def _stretch(self, first_ms: int, last_ms: int, *, excluded: bool) -> Behind:
-        """The nominal times from one of them up to an instant."""
+        """The stretch of nominal times from `first_ms`, which is one, up to `last_ms`."""
         to_ms, count = first_ms, 0
         for time_ms in self._table.between(first_ms - SECOND_MS, last_ms):
             to_ms, count = time_ms, count + 1
@@ -212,7 +212,7 @@ class FilteredTimetable:
         return Behind(first_ms, to_ms, count, excluded)
 
     def _end_ms(self, time_ms: int, until_ms: int, *, out: bool) -> int:
-        """The last instant up to another at which it is still as it is at a time."""
+        """The end of the excluded or allowed period that contains `time_ms`, up to `until_ms`."""
         if self._moves:
             return until_ms
         if out:
@@ -225,7 +225,7 @@ class FilteredTimetable:
         return not self._moves and self._exclusion.excluded(time_ms // SECOND_MS)
 
     def _due_ms(self, time_ms: int) -> int | None:
-        """When a nominal time is due; None: never, since nothing after it is allowed."""
+        """When a nominal time is due; None if the calendars allow no later time."""
         if not self._moves:
             return time_ms + self._offset_ms
         allowed_s = self._exclusion.next_allowed(time_ms // SECOND_MS)
@@ -267,9 +267,9 @@ def _last_ms(decision: Decision) -> int:
 
 
 def _first_allowed_ms(table: Timetable, exclusion: Exclusion, mark_s: int) -> int | None:
-    """The first nominal time after an instant that is not excluded; or an excluded one far ahead.
+    """The first allowed nominal time after the mark, or an excluded one; see `SEARCH_MAX`.
 
-    Many jobs ask the same at the same second, hence the memo.
+    The result is cached, because many jobs search from the same second.
     """
     key = (table, mark_s)
     if key not in exclusion.memo:
@@ -280,9 +280,9 @@ def _first_allowed_ms(table: Timetable, exclusion: Exclusion, mark_s: int) -> in
 
 
 def _search_ms(table: Timetable, exclusion: Exclusion, mark_s: int) -> int | None:
-    """After `SEARCH_MAX` excluded times the next is given though it is excluded.
+    """Finds the next allowed nominal time, but gives up after `SEARCH_MAX` excluded ones.
 
-    So no calendar makes the search long.
+    It then returns an excluded time, so that no calendar can make the search long.
     """
     time_ms = table.next_after(mark_s * SECOND_MS)
     for _ in range(SEARCH_MAX):

@@ -1,8 +1,7 @@
-"""Why did it run, or not: the causal chain behind one nominal time, by log index.
+"""Explains why one nominal time ran or did not, as a list of steps in log order.
 
-Owns the telling. It reads what the state keeps (versions and their spans, the ledger, the run with
-its attempts and refused reports, the terms) and the time zone database, and puts them in the order
-of the log. Refuses to decide, to change anything, and to guess: what is no longer kept, it says.
+The steps come from the job's versions, its ledger, the run with its attempts and rejected reports,
+the Raft terms and the time zone database. Missing history is reported, never guessed.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from tocsin_node.planning.audit import Book, open_book, span_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, preview
 
-NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # how far away a neighbouring time is looked for
+NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # search range for the previous occurrence
 
 _OUTCOME_WORDS = {
     Outcome.RUN: "a run was created for this occurrence",
@@ -65,14 +64,14 @@ _ATTEMPT_WORDS = {
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One link of the chain.
+    """One step of an explanation.
 
     Attributes:
-        index: log index of the entry that did it; 0: it is not an event of the log.
-        time_ms: cluster time of it, UTC milliseconds, where it is known.
+        index: the log index of the entry that caused it; 0 if no entry did.
+        time_ms: its cluster time in UTC milliseconds, if known.
         kind: version, clock-change, exclusion, decision, term, run, grant, attempt, refused, end,
             wait, none.
-        token: fencing token, for what concerns a lease.
+        token: the fencing token, if the step concerns a lease.
         error: an attempt's stored error message. The API appends a summary of it to `text`.
     """
 
@@ -86,11 +85,11 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """The chain behind one instant.
+    """The explanation of one instant.
 
     Attributes:
-        nominal_ms: the nominal time that the steps are about; None if the instant is none.
-        outcome: what the ledger says of it; None while there is nothing.
+        nominal_ms: the nominal time that is explained; None if the instant is not one.
+        outcome: its outcome in the ledger; None if there is none yet.
         run: name of the run that executes or covers it, or "".
         result: see `ResultReader.at`.
     """
@@ -105,14 +104,14 @@ class Story:
 
 
 def instants_of(job: Job, local: datetime) -> tuple[list[int], Step | None]:
-    """The instants at which the clock of the job's zone shows a local time, and a note on it.
+    """Converts a local time in the job's zone to UTC milliseconds, with a note on any DST change.
 
     Args:
         local: naive, whole seconds. The zone is that of the job's first cron schedule, else UTC.
 
     Returns:
-        None for a time that the clock jumps over (then where the clock went on instead), one, or
-        two for a time that it shows twice; UTC milliseconds.
+        Two instants for a local time that occurs twice, and otherwise one. For a local time that is
+        skipped, that is the instant of the jump.
     """
     key = _zone_key(job)
     zone = load_zone(key, _zone_rules(job))
@@ -146,12 +145,12 @@ def explain(
     now_ms: int,
     waits_for: Callable[[Run], str] = lambda run: "",
 ) -> Story:
-    """Tells what became of one instant of a job's schedule, and why.
+    """Explains what happened to one instant of a job's schedule, and why.
 
     Args:
-        name: of a job that exists.
-        now_ms: cluster time, to tell what is still to come.
-        waits_for: why a run waits, from the leader's memory.
+        name: an existing job.
+        now_ms: cluster time, which separates future times from overdue ones.
+        waits_for: returns why a run waits, from the leader's memory.
     """
     book = open_book(state, name)
     job = book.job
@@ -193,7 +192,7 @@ def explain(
     return Story(time_ms, time_ms, found.outcome, run_name, tuple(steps), result, evicted)
 
 
-# -- what governed it ------------------------------------------------------------------------------
+# -- the definition in effect ----------------------------------------------------------------------
 
 
 def _version_step(book: Book, span: Span) -> Step:
@@ -218,7 +217,7 @@ def _is_nominal(book: Book, span: Span, time_ms: int) -> bool:
 
 
 def _no_occurrence(book: Book, span: Span, time_ms: int) -> Iterator[Step]:
-    """The instant is no nominal time: what is near, and whether a clock change has a part in it."""
+    """Steps for an instant that is not on the schedule: the nearest times and any DST change."""
     spec, anchor_ms = book.specs[span.version], book.job.anchor_time_ms
     shown = _utc(time_ms)
     yield Step("none", f"{shown} is not a nominal time of that version, so no run was due")
@@ -271,7 +270,7 @@ def _notes(schedule: Schedule, after_ms: int, time_ms: int, anchor_ms: int) -> I
 
 
 def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: int) -> Story:
-    """An instant past the mark."""
+    """Explains an instant after the job's mark, which has not been decided yet."""
     if job.paused:
         note = f" ({job.pause_note})" if job.pause_note else ""
         text = (
@@ -310,13 +309,13 @@ def _to_come(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms: 
     return Story(time_ms, time_ms, None, "", steps)
 
 
-# -- what was decided ------------------------------------------------------------------------------
+# -- the decision ----------------------------------------------------------------------------------
 
 
 def _run_of(state: State, job: Job, found: Range, time_ms: int) -> str:
     own = f"{job.name}/{utc_name(time_ms)}"
     if found.outcome is Outcome.RUN or (found.outcome is Outcome.SKIPPED and own in state.runs):
-        return own  # what was skipped has one if it waited until its start deadline passed
+        return own  # a skipped occurrence has a run if it missed its start deadline
     return found.run
 
 
@@ -332,13 +331,13 @@ def _decision_step(found: Range, time_ms: int, run: Run | None) -> Step:
         words = _OUTCOME_WORDS[found.outcome]
     if own and run is not None:
         return Step("decision", f"{_utc(time_ms)}: {words}", run.create_index, run.create_time_ms)
-    # Neighbours that were decided alike are one range, which knows its newest entry alone.
+    # A ledger range records only the log index of its newest occurrence.
     exact = found.to_ms == time_ms
     text = f"{_utc(time_ms)}: {words}" + ("" if exact else ", at or before this log index")
     return Step("decision", text, found.index)
 
 
-# -- what became of the run ------------------------------------------------------------------------
+# -- the run ---------------------------------------------------------------------------------------
 
 
 def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[Step]:
@@ -368,14 +367,14 @@ def _life(state: State, run: Run, waits_for: Callable[[Run], str]) -> Iterator[S
         )
         why = waits_for(run) or run.reason
         yield Step("wait", f"the run {state_words}" + (f": {why}" if why else ""), run.revision)
-    moved_ms = halts.last_end_ms(state, run.job)  # this shard's leaders had no part before that
+    moved_ms = halts.last_end_ms(state, run.job)  # earlier terms of this shard are irrelevant
     for step in _terms(state, run.create_index, run.end_index if over else state.index):
         if run.create_time_ms >= moved_ms or (step.time_ms or 0) >= moved_ms:
             yield step
 
 
 def _result_steps(run_name: str, run: Run | None, result: RunState | None) -> Iterator[Step]:
-    """What the ledger adds to the record of the run, or knows in its place."""
+    """Steps for a result that the ledger has but the run's record, if any, does not."""
     if run is None and run_name:
         yield Step("none", f"the record of run {run_name} is no longer kept")
     if result is None:
@@ -408,7 +407,7 @@ def _end_step(run: Run) -> Step:
 
 
 def _terms(state: State, first_index: int, last_index: int) -> Iterator[Step]:
-    """The term in which it was decided, and those that began before it was over."""
+    """Steps for the leader at `first_index`, and for each new leader up to `last_index`."""
     terms: list[Term] = list(state.terms)
     at = bisect_right(terms, first_index, key=lambda term: term.index)
     for number, term in enumerate(terms[max(0, at - 1) :]):

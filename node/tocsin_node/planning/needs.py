@@ -42,7 +42,7 @@ EXCLUDED_MAX = 2_000  # times of a skipped range that are tested against the cal
 
 
 class Why(enum.IntEnum):
-    """Why a time is not met. A run is explained by its lowest value."""
+    """Why an upstream time is not met. A run is explained by the lowest value that applies."""
 
     FAILED = enum.auto()
     CANCELLED = enum.auto()
@@ -76,13 +76,13 @@ class Question(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """An upstream time that is not met. Further times of its range may be alike."""
+    """An upstream time that is not met. Later times in its range may have the same cause."""
 
     why: Why
     job: str
     time_ms: int = 0
     reason: str = ""  # in the ledger
-    last_ms: int = 0  # of the times that are alike; 0 if it stands alone
+    last_ms: int = 0  # last time with the same cause; 0 if there are no others
 
     @property
     def needs_repair(self) -> bool:
@@ -165,7 +165,7 @@ class Judge:
         }[gap.why]
 
     def repair(self, gap: Gap, run: Run) -> str:
-        """The command that closes a gap; "" if waiting will."""
+        """The command that closes a gap; "" if waiting is enough."""
         first, last = _time_text(gap.time_ms), _time_text(gap.last_ms or gap.time_ms)
         backfill = f"tocsin job backfill {gap.job} --from {first} --to {last}"
         override = f"tocsin run retry {run.name} --ignore-needs"

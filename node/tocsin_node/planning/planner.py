@@ -1,10 +1,10 @@
-"""What has come due and what comes next: the decisions that a leader puts into the log.
+"""Decides which occurrences are due and which comes next. The leader logs these decisions.
 
-Owns the misfire policy and the settling of edits. It reads a job and its timetable at an instant
-and gives back values; core/rules/occurrences.py checks them against the state and says what the
-overlap policy makes of each. Refuses to propose anything, and to look at the clock: the instant is
-an argument. A job that names exclusion calendars is planned around them (excluded.py); `calendars`
-are those of its definition, in its order (`State.calendars_of`).
+It applies the misfire policy, and settles a job before an edit: it decides the job's outstanding
+occurrences under the old definition. The current time is always an argument.
+core/rules/occurrences.py checks the decisions against the state and applies the overlap policy.
+Jobs with exclusion calendars are planned by exclusions.py. A `calendars` argument holds those of
+the job's definition, in order (`State.calendars_of`).
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable
 from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor
 
-DECISIONS_MAX = 100  # occurrences on time that one command decides; the next command goes on
-SETTLE_MAX = 1_000  # occurrences on time that one edit decides; they travel in one log entry
+DECISIONS_MAX = 100  # most on-time occurrences per command; the next command continues
+SETTLE_MAX = 1_000  # most on-time occurrences that one edit decides, in one log entry
 
 TABLES_KEPT = 10_000  # entries in each cache
 
@@ -42,10 +42,10 @@ Answer = tuple[tuple[Decision, ...], Plan]
 
 
 class Backlog(Exception):
-    """More occurrences are undecided than the entry of an edit can settle.
+    """A job has more undecided occurrences than an edit can settle in one log entry.
 
     Attributes:
-        step: decides the oldest of them; when it has been applied, plan the edit again.
+        step: the command that decides the oldest ones. Apply it, then plan the edit again.
     """
 
     def __init__(self, message: str, step: SettleJob) -> None:
@@ -59,7 +59,7 @@ class Backlog(Exception):
 def first(
     name: str, spec: JobSpec, now_ms: int, calendars: Calendars = ()
 ) -> tuple[tuple[Decision, ...], Plan]:
-    """How a new job begins: strictly after now, but `at` times in the past run at once."""
+    """Plans a new job. It starts strictly after now, but past `at` times run at once."""
     plan = plan_after(name, spec, anchor_time_ms=now_ms, mark_time_ms=now_ms, calendars=calendars)
     past_ms = past_times(spec, now_ms)
     if not past_ms:
@@ -101,9 +101,9 @@ def latest_time(spec: JobSpec, *, anchor_time_ms: int, after_ms: int, until_ms: 
 
 
 def due(job: Job, now_ms: int, calendars: Calendars = ()) -> Answer:
-    """Decides the nominal times that are due now, the oldest first, at most a command's worth.
+    """Decides the nominal times that are due now, oldest first, up to one command's limit.
 
-    At midnight many jobs ask the same: answers that are equal are mostly one object.
+    Equal answers are usually the same object, which lets the ticker group a herd of jobs.
     """
     if (kept := known(job, now_ms)) is not None:
         return kept
@@ -143,7 +143,7 @@ def _shared(answer: Answer) -> Answer:
 
 
 def _keep(job: Job, answer: Answer, now_ms: int) -> None:
-    """Keeps an answer on time, if other jobs of the same schedules and next time get it too."""
+    """Caches an on-time answer, if it holds for all jobs with these schedules and next time."""
     decisions, spec = answer[0], job.template
     if len(decisions) != 1 or has_own_plan(spec) or needs_anchor(spec.schedules):
         return
@@ -162,13 +162,13 @@ _equal: dict[Answer, Answer] = {}
 
 
 def settle(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Decision, ...], Plan]:
-    """Decides every nominal time up to now under the present definition, before it is changed.
+    """Decides every nominal time up to now under the current definition, before an edit.
 
-    Those that are jittered into the future become runs that wait until they are due. What a pause
-    has passed over is skipped: the definition that named it is about to go. The plan's mark is now.
+    Times that jitter delays into the future become runs that wait until they are due. Times during
+    a pause are skipped, because their definition is being replaced. The new mark is now.
 
     Raises:
-        Backlog: there are more than `SETTLE_MAX`; take its step first.
+        Backlog: there are more than `SETTLE_MAX`; apply its step first.
     """
     decisions, plan, complete = _settle(job, now_ms, calendars, until_ms=now_ms)
     if not complete:
@@ -186,10 +186,10 @@ def settle(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Deci
 
 
 def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | None:
-    """The next step of the oldest wide change that waits for a job; None: none does.
+    """The next step of the oldest bulk operation that has yet to reach a job; None if none has.
 
-    What comes before its planning instant is decided under the old rules, also what is jittered or
-    moved past it; where that is too much for one entry, the step is the first of several.
+    Nominal times before the operation's planning time are decided under the old rules, even if they
+    are due later. If they do not fit into one entry, the step is the first of several.
     """
     change = bulk.holding(state, job)
     if change is None:
@@ -229,11 +229,11 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
 def by_rules(
     state: State, job: Job, rules: Mapping[str, str], calendars: Calendars
 ) -> tuple[tuple[Schedule, ...], Plan]:
-    """What becomes of a job when zones have other rules: it goes on from its mark.
+    """A job's schedules and plan under other zone rules, continuing from its mark.
 
     Args:
-        rules: for each zone the release whose rules it is to have, see core/rules/zones.py.
-        calendars: those of its definition by these rules.
+        rules: the tzdata release to use for each zone; see core/rules/zones.py.
+        calendars: the job's calendars under these rules.
     """
     mark_ms = job.mark_time_ms
     schedules = tuple(_by_rules(state, one, rules, mark_ms) for one in job.template.schedules)
@@ -256,7 +256,7 @@ def _by_rules(state: State, schedule: Schedule, rules: Mapping[str, str], mark_m
     old = schedule.rules or zones.rules_before(state, key, release)
     decided_s, late_s = schedule.decided_s, schedule.late_s
     if schedule.decided_by and schedule.mark_s == mark_s:
-        # Nothing has been decided since the last change, so it is as if that one had not been.
+        # Nothing was decided since the last tzdata change, so start from the rules before it.
         old, decided_s, late_s = schedule.decided_by, (), ()
     new = load_zone(key, release)
     found = moved(schedule, load_zone(key, old), new, mark_s, decided_s=decided_s, late_s=late_s)
@@ -273,9 +273,9 @@ def _by_rules(state: State, schedule: Schedule, rules: Mapping[str, str], mark_m
 def _settle(
     job: Job, now_ms: int, calendars: Calendars, *, until_ms: int
 ) -> tuple[tuple[Decision, ...], Plan, bool]:
-    """Decides what a job names up to an instant, at most an entry's worth, and whether it is all.
+    """Decides a job's nominal times up to `until_ms`, as many as fit into one log entry.
 
-    The plan goes on from there under the same definition.
+    Returns the decisions, the next plan under the same definition, and whether all are decided.
     """
     if job.paused or job.used_up:
         plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
@@ -291,9 +291,9 @@ def _settle(
 
 
 def resume(job: Job, now_ms: int, calendars: Calendars = ()) -> tuple[tuple[Decision, ...], Plan]:
-    """Decides by the misfire policy what came due during a pause, and plans on from now.
+    """Applies the misfire policy to the times during a pause, and plans from now on.
 
-    What is more than an entry can hold is left to the ticker, which goes on from the plan's mark.
+    Times that do not fit into one entry are left to the ticker, which continues from the mark.
     """
     if job.used_up:
         return settle(job, now_ms, calendars)
@@ -328,7 +328,7 @@ def plan_after(
 
 
 def needs_zones(spec: JobSpec) -> bool:
-    """Whether planning such a job asks the time zone database, as calendars may do too."""
+    """Whether planning a job may need the time zone database, for a schedule or a calendar."""
     for schedule in spec.schedules:
         if schedule.kind is ScheduleKind.CRON and schedule.time_zone not in zones.FIXED:
             return True
@@ -338,11 +338,11 @@ def needs_zones(spec: JobSpec) -> bool:
 def _decide(
     job: Job, *, until_ms: int, now_ms: int, most: int
 ) -> tuple[tuple[Decision, ...], Plan]:
-    """Misfire first, then one decision for each occurrence on time.
+    """Applies the misfire policy to late times, then decides each on-time occurrence.
 
     Args:
-        until_ms: newest nominal time to decide.
-        most: end after this many decisions, so that a long list is decided in several commands.
+        until_ms: the last nominal time to decide.
+        most: stop after this many decisions; the next command continues.
     """
     table = _timetable(job.template, job.anchor_time_ms)
     offset_ms = _offset_ms(job)
@@ -362,11 +362,10 @@ def _decide(
 
 
 def _misfired(job: Job, table: Timetable, until_ms: int, most: int) -> tuple[list[Decision], int]:
-    """What the misfire policy makes of the nominal times up to `until_ms`, and the last of them.
+    """Applies the misfire policy up to `until_ms`. Returns the decisions and the new mark.
 
     Args:
-        most: of the occurrences that run, leave those beyond so many to the next command, which
-            finds them to be all that is left.
+        most: the most occurrences to run. The next command decides any others.
     """
     first_ms = job.next_time_ms
     last_ms = table.latest_at_or_before(until_ms, job.mark_time_ms)
@@ -401,16 +400,16 @@ def _misfired(job: Job, table: Timetable, until_ms: int, most: int) -> tuple[lis
 
 
 def newest_times(table: Timetable, after_ms: int, until_ms: int, most: int) -> list[int]:
-    """The newest nominal times in (after_ms, until_ms], at most so many, oldest first.
+    """The newest `most` nominal times in (after_ms, until_ms], oldest first.
 
-    Costs a few passes over about as many times, however long the span and whatever comes before.
+    It makes a few passes over about `most` times, however long the period is.
     """
     span_ms = most * SECOND_MS
     few_ms, from_ms = until_ms, max(after_ms, until_ms - span_ms)
     while from_ms > after_ms and table.count_between(from_ms, until_ms, most)[0] < most:
         span_ms *= 2
         few_ms, from_ms = from_ms, max(after_ms, until_ms - span_ms)
-    # Where they lay closer together before, there may now be very many.
+    # The window may have reached a much denser part of the schedule, so narrow it by bisection.
     while few_ms - from_ms > SECOND_MS and not table.count_between(from_ms, until_ms, 4 * most)[1]:
         middle_ms = (from_ms + few_ms) // 2
         if table.count_between(middle_ms, until_ms, most)[0] < most:
@@ -421,7 +420,7 @@ def newest_times(table: Timetable, after_ms: int, until_ms: int, most: int) -> l
 
 
 def _passed_over(job: Job, now_ms: int) -> tuple[Decision, ...]:
-    """The nominal times that came and went while the job was paused or finished, as skipped."""
+    """Records as skipped the nominal times that passed while the job was paused or finished."""
     table = _timetable(job.template, job.anchor_time_ms)
     last_ms = table.latest_at_or_before(now_ms, job.mark_time_ms)
     if last_ms is None:
@@ -458,9 +457,9 @@ def _around(job: Job, calendars: Calendars) -> FilteredTimetable:
 
 
 def _timetable(spec: JobSpec, anchor_time_ms: int) -> Timetable:
-    """The timetable of a definition; most jobs share theirs, and so its answers.
+    """The timetable of a definition, cached because most jobs share their schedules.
 
-    A definition is kept with its timetable, so an identity in the table means the same object.
+    The cache is keyed by id(), and keeps the definition alive so that the id is not reused.
     """
     kept = _tables.get(id(spec.schedules))
     if kept is not None and kept[2] in (None, anchor_time_ms):
