@@ -201,7 +201,7 @@ def encoded(values: dict[str, Any]) -> bytes:
 
 
 def whole(bound: float) -> float:
-    """A bound without a fraction of zero."""
+    """A bound as an int if it is a whole number."""
     return int(bound) if abs(bound) <= INTEGER_MAX and bound == int(bound) else bound
 
 

@@ -37,7 +37,7 @@ _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 @dataclass(frozen=True)
 class Target:
-    """What a worker fixes for its pods. The namespace is "" if the manifest has none."""
+    """The settings that a worker imposes on its pods. The namespace is "" if unset."""
 
     namespace: str
     service_account: str

@@ -133,7 +133,7 @@ def payload_words(job: Job) -> str:
 
 
 def input_words(handler: str, payload: bytes) -> dict[str, str]:
-    """What a run was given, by the keys of a job file."""
+    """A run's input, as display text by job file key."""
     if not payload:
         return {}
     work = _work(Job(name="", handler=handler, payload=payload))

@@ -117,7 +117,7 @@ def _zone_names() -> dict[str, str]:
 
 
 def known_zone(zone: str) -> tzinfo:
-    """The zone of an IANA key; SpecError for what is none."""
+    """The time zone with this IANA name. Raises SpecError if there is none."""
     import zoneinfo  # noqa: PLC0415 - only for times without an offset
 
     try:

@@ -1,4 +1,4 @@
-"""Reads values from a YAML tree, collecting what is wrong."""
+"""Reads values from a YAML tree, collecting errors."""
 
 from __future__ import annotations
 

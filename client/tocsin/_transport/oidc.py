@@ -220,7 +220,7 @@ def fetch(
 
 
 def quoted(value: object, length: int = 200) -> str:
-    """Somebody else's text, made safe for a message or a log."""
+    """Untrusted text, made safe for a message or a log."""
     return "".join(each if each.isprintable() else "?" for each in str(value)[:length])
 
 

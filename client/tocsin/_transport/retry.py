@@ -42,7 +42,7 @@ _REPEATABLE_REASONS = _LEADERLESS | {
 # codes, or the try timed out.
 _TORN = frozenset({"INTERNAL", "UNKNOWN"})
 _REPEATABLE_CODES = _TORN | {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"}
-# How gRPC's releases word a try that did not leave this machine.
+# gRPC's error texts for a try that was never sent.
 _UNRESOLVED = ("errors resolving", "DNS resolution failed", "empty address list")
 _NEVER_SENT = ("failed to connect", *_UNRESOLVED)
 

@@ -32,7 +32,7 @@ from tocsin.cli._values import BOUND
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-RULES_SHOWN = 100  # by a dry run
+RULES_SHOWN = 100  # printed by a dry run
 POLL_S = 0.2  # between checks while waiting for a change
 
 

@@ -18,7 +18,7 @@ class ServiceCalls:
 
     _pool: Pool
     timeout: float
-    _schema = 0  # that every node is known to support
+    _schema = 0  # the highest schema that every node is known to support
 
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         """Has one shard alone answer the calls that are made in the block."""

@@ -137,7 +137,7 @@ class _Line:
                 if failure.code == "UNIMPLEMENTED":
                     self._on_old_node()
                 if failure.reason == "OVERLOADED":
-                    return  # There is no room for a stream, which single calls do not need.
+                    return  # the node is overloaded, but may still accept single calls
                 again = self._retry.next(failure)
                 if again is None:
                     return  # single calls will get the same error and raise it

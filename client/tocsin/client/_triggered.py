@@ -30,7 +30,7 @@ __all__ = [
     "TriggeredRuns",
 ]
 
-BATCH_TRIGGERS = 250  # of one call,
+BATCH_TRIGGERS = 250  # maximum triggers in one call
 BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
 BATCHES_MAX = 4  # maximum concurrent calls
 

@@ -26,7 +26,7 @@ from tocsin.workers._pacing import RATE_LIMITED, Pacer
 from tocsin.workers.http import parse_retry_after
 
 TIMEOUT_S = 60.0
-RECIPIENTS_MAX = 900  # that a checkpoint holds
+RECIPIENTS_MAX = 900  # the most that a checkpoint can record
 
 
 @dataclass

@@ -39,7 +39,7 @@ from tocsin.workers.shell_payload import ShellPayload
 
 __all__ = ["VERSION", "body_of", "create_notify_worker"]
 
-VERSION = 1  # of the body
+VERSION = 1  # of the notification's JSON format
 TEST = "test"  # the event kind for a manually triggered subscription
 # An event still matters once the receiver is fixed. Only 410 Gone asks the sender to stop.
 RETRYABLE_STATUS: Sequence[int | str] = (

@@ -410,7 +410,7 @@ class Pool:
             await asyncio.sleep(again.pause)
 
     def openings(self) -> asyncio.Semaphore:
-        """To hold while opening one of many streams, which may be refused and retried for long."""
+        """A semaphore to hold while opening a stream, which may be retried for a long time."""
         self._check_owner()
         return self._openings
 
@@ -531,7 +531,7 @@ class Pool:
         return known
 
     def forget(self, node: str) -> None:
-        """Stops taking this node for the leader, or for the way to it."""
+        """Stops treating this node as the leader, or as the route to it."""
         if self.leader == node:
             self.leader = None
         if self._informant == node:
@@ -570,7 +570,7 @@ class Pool:
         return pool
 
     def _follow_directory(self) -> None:
-        """Takes the shard's addresses, and the configured endpoints, which go by address here."""
+        """Updates a shard's pool with its addresses and the configured endpoints."""
         root, shard = cast("Pool", self._root), cast("int", self._shard)
         for name, address in root.nodes.items():
             self.nodes[address] = address
@@ -602,7 +602,7 @@ class Pool:
             root._directory.refresh(root.directory, namespace_of(request))
 
     def _learn_shards(self, found: Mapping[str, str], request: Any = None) -> None:
-        """Takes what the metadata of a response says about shards."""
+        """Learns about shards from the metadata of a response."""
         root = self._root or self
         if not found.get(SHARD, "").isdecimal():
             return

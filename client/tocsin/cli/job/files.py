@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 CHANGES_FOUND = 9  # exit code of `job diff`
-PAST_SHOWN = 5  # names
+PAST_SHOWN = 5  # job names listed in one note
 
 
 def files_option(function: Function) -> Function:

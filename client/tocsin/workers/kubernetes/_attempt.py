@@ -29,19 +29,14 @@ from tocsin.workers.shell import ERROR_TAIL_BYTES
 
 log = logging.getLogger("tocsin.worker")
 
-RETRY_S = 1.0  # after a failed request, and between looks for a pod that was not created
-LOOK_S = 30.0  # between looks, if no watch reports a change
+RETRY_S = 1.0  # after a failed request, and between checks for a pod that was not created
+LOOK_S = 30.0  # between checks, if no watch reports a change
 DELETE_WITHIN_S = 30.0  # of retries, and of waiting beyond the pod's grace period
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """What a worker fixes for all of its pods.
-
-    Attributes:
-        start_timeout: Seconds to wait for an earlier pod to go, and then for the new one to start.
-        orphan_timeout: Seconds after which Kubernetes stops a Job that no worker renews.
-    """
+    """The settings that a worker imposes on all of its pods."""
 
     service_account: str = "default"
     start_timeout: float = 600.0
