@@ -3,7 +3,7 @@
 A call ends with an answer, or with a refusal that a client can read: a reason of the table in
 service/status.py, never INTERNAL and never a bare UNKNOWN. A refusal leaves nothing in the log of
 the cluster and at most one line in that of the node, in which nothing from outside starts a new
-line. `TOCSIN_FUZZ=20` is 20 times as much, `TOCSIN_FUZZ_SEED` plays one seed again.
+line. `TOCSIN_FUZZ=20` is 20 times as much, and `TOCSIN_FUZZ_SEED` replaces the fixed seed.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from tocsin_node.service import status
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 
 SIZE = float(os.environ.get("TOCSIN_FUZZ", "1"))
-SEED = int(os.environ.get("TOCSIN_FUZZ_SEED", "0")) or random.SystemRandom().randrange(1, 2**32)
+SEED = int(os.environ.get("TOCSIN_FUZZ_SEED", "1"))
 ROUNDS = int(25 * SIZE)  # requests of each method from random values
 STREAMS = int(30 * SIZE)  # of each method that streams
 STREAM_S = 0.1  # listened to a stream that goes on

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 
 import pytest
@@ -262,7 +263,7 @@ def test_a_range_whose_count_is_a_floor_stays_counted(m: Machine) -> None:
 
 def test_random_backfills_leave_a_clean_audit() -> None:
     """Whatever is asked, in whatever order, also by leaders that have loaded a snapshot."""
-    seed = random.SystemRandom().randrange(2**32)
+    seed = int(os.environ.get("TOCSIN_TEST_SEED") or 1)
     for number in range(60):
         rng = random.Random(seed + number)
         m = Machine()

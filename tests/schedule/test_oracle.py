@@ -5,7 +5,7 @@ values, never as text; it finds gaps by comparing neighbouring minutes, repeated
 and it applies the rules of the table in `tocsin_node.schedule.fires` to what it sees. Windows lie
 around the clock changes of random zones and years, 1970 to 2100.
 
-TOCSIN_ORACLE_COMPARISONS sets how many results are compared, TOCSIN_TEST_SEED repeats a run.
+TOCSIN_ORACLE_COMPARISONS sets how many results are compared, TOCSIN_TEST_SEED sets the seed.
 """
 
 import calendar
