@@ -4,12 +4,16 @@
 PYTHON ?= $(firstword $(shell for python in /usr/bin/python3.11 python3.11 python3; do \
   "$$python" -c 'import ensurepip, venv' 2>/dev/null && command -v "$$python"; done) python3)
 BIN := .venv/bin
-# Most tests wait for processes rather than work, so a few files run at once; JOBS=0 for one by one.
-SIDE_BY_SIDE := -n $(or $(JOBS),3) --dist loadfile --no-loadscope-reorder
+# Tests spend part of their time waiting, so one more file than there are cores runs at once, up to 8.
+# JOBS=4 sets the number, and JOBS=0 runs them one by one.
+PROCESSES = $(or $(JOBS),$(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1 : 8))))
+SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
+# The main suite is every folder that has no target of its own. tests/tiers.py divides it in two.
+MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos hosts kubernetes mutation openapi system)
 PIP_INSTALL := -m pip install --quiet --disable-pip-version-check --no-deps
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up test test-fast test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up test test-slow test-system test-kubernetes test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         docs docs-site check-docs proto bench bench-peers chaos clean
 
 help: ## list the targets
@@ -23,12 +27,11 @@ demo: .venv/.installed ## three nodes, a crontab, a killed leader, a frozen work
 up: .venv/.installed ## start all nodes of cluster.yaml on this machine; Ctrl-C stops them
 	$(BIN)/tocsin up -c cluster.yaml
 
-test: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the tests; ARGS='-k lease' passes options to pytest
-	$(BIN)/python -m pytest tests --ignore=tests/browser --ignore=tests/chaos --ignore=tests/hosts --ignore=tests/kubernetes --ignore=tests/mutation --ignore=tests/openapi --ignore=tests/system $(SIDE_BY_SIDE) $(ARGS)
+test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
+	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(ARGS)
 
-FAST_TESTS := admission cli client clock config core crontab inputs leader planning protos schedule test_architecture.py
-test-fast: .venv/.installed ## run the quick unit tests: about a minute
-	$(BIN)/python -m pytest $(addprefix tests/,$(FAST_TESTS)) -q $(SIDE_BY_SIDE) $(ARGS)
+test-slow: .venv/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
+	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/run
 	rm -rf build/hosts .tools/hosts
@@ -135,10 +138,11 @@ else
 	$(BIN)/python -m tests.sim.membership || failed=1; \
 	$(BIN)/python -m tests.scheduler_sim || failed=1; \
 	$(BIN)/python -m tests.shards.move_sim || failed=1; \
+	TOCSIN_TEST_SEED=$${TOCSIN_TEST_SEED:-$$(date +%s)} TOCSIN_FUZZ_SEED=$${TOCSIN_FUZZ_SEED:-$$(date +%s)} \
 	TOCSIN_HISTORIES=$${TOCSIN_HISTORIES:-20} TOCSIN_ZONES=$${TOCSIN_ZONES:-600} \
 	TOCSIN_ORACLE_COMPARISONS=$${TOCSIN_ORACLE_COMPARISONS:-400000} TOCSIN_FUZZ=$${TOCSIN_FUZZ:-10} \
-	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule/test_oracle.py \
-	  tests/schedule/test_zone.py tests/api/test_bad_input.py $(SIDE_BY_SIDE) --dist worksteal $(ARGS) || failed=1; \
+	  $(BIN)/python -m pytest tests/properties tests/clock/test_histories.py tests/schedule \
+	  tests/planning/test_backfill.py tests/api/test_bad_input.py $(SIDE_BY_SIDE) --dist worksteal $(ARGS) || failed=1; \
 	TOCSIN_COMMAND_REPEATS=20 $(BIN)/python -m pytest tests/supervisor/test_like_cron.py -q || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -k damage -s || failed=1; \
 	$(BIN)/python -m pytest tests/chaos/test_shapes.py -s || failed=1; \

@@ -1,18 +1,21 @@
-"""Prepares the test process, orders the test files, and lists skipped tests at the end."""
+"""Prepares the test process, selects and orders the tests, and lists skipped ones at the end."""
 
 from __future__ import annotations
 
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator
 
 import pysyncobj.syncobj
 import pytest
 
+from tests import tiers
+
 pytest.register_assert_rewrite("tests.support")
 
-# Begun first, since two or three files run side by side: what takes long must not come last.
+# Files run in parallel, so the long ones start first and the short ones fill the end.
 LONG_FIRST = (
     "properties/test_histories",
     "cluster/test_demo",
@@ -31,8 +34,14 @@ LONG_FIRST = (
 )
 
 
-def pytest_configure() -> None:
-    """What a shell starts in the background ignores Ctrl-C, and so would all that tests start."""
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=("quick", "slow"), help="run one tier; see tests/tiers.py")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "slow: takes over a second, or needs more than Python")
+    config.addinivalue_line("markers", "quick: runs in `make test` although its file is slow")
+    # A shell's background jobs ignore Ctrl-C, which the processes of tests would inherit.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -52,7 +61,25 @@ def _no_elections_from_pauses():
         yield
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Caches rewritten assertions and pauses garbage collection, which dominate collection time."""
+    gc.disable()
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(sys, "dont_write_bytecode", False)
+            return (yield)
+    finally:
+        gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)  # before -k, which must not change the tier of a seed
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if tier := config.getoption("tier"):
+        divided = tiers.divide(items)
+        items[:] = divided.pop(tier)
+        config.hook.pytest_deselected(items=[item for rest in divided.values() for item in rest])
+
     def place(item: pytest.Item) -> int:
         path = item.nodeid.removeprefix("tests/")
         found = [place for place, start in enumerate(LONG_FIRST) if path.startswith(start)]

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from tests.support.cluster import Cluster
 from tocsin import AsyncClient, Every, Job, OverlapPolicy, RunState
 from tocsin.workers.shell_payload import ShellPayload
@@ -42,6 +44,7 @@ async def check_no_gap(cluster: Cluster, client: AsyncClient, name: str, first: 
     await cluster.until(f"{name} has a run for each of {count} seconds", all_done)
 
 
+@pytest.mark.quick
 async def test_no_second_is_lost_when_the_leader_is_killed(three: Cluster) -> None:
     async with three.client() as client:
         leader = await three.leader(client)

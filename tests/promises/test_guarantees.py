@@ -37,9 +37,12 @@ from tocsin_node.planning.explain import explain
 from tocsin_node.raft.storage import backup
 from tocsin_node.raft.storage.snapshot import SnapshotStore
 
+pytestmark = pytest.mark.quick  # except the tests that start processes
+
 # -- what is never lost ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_acknowledged_job_survives_the_death_of_all_nodes(three: Cluster) -> None:
     async with three.client() as client:
         created = await client.create_job(Job(name="kept", handler="nobody"))
@@ -49,6 +52,7 @@ async def test_an_acknowledged_job_survives_the_death_of_all_nodes(three: Cluste
         assert (await client.get_job("kept")).uid == created.uid
 
 
+@pytest.mark.slow
 async def test_an_occurrence_that_comes_due_while_nobody_leads_is_run_by_the_next_leader(
     three: Cluster,
 ) -> None:
@@ -396,6 +400,7 @@ worker.run()
 """
 
 
+@pytest.mark.slow
 async def test_a_handler_starts_at_most_max_attempts_times(three: Cluster, tmp_path: Path) -> None:
     calls = tmp_path / "calls"
     async with three.client() as client:
@@ -413,6 +418,7 @@ async def test_a_handler_starts_at_most_max_attempts_times(three: Cluster, tmp_p
     assert (run.state, calls.read_text()) == (RunState.SUCCEEDED, "x")
 
 
+@pytest.mark.slow
 async def test_a_lease_whose_worker_is_silent_ends_and_the_run_goes_to_another_worker(
     three: Cluster,
 ) -> None:

@@ -20,13 +20,12 @@ WITHOUT_LINUX = (
     "p._from_proc = p._from_ps; main()"
 )
 IDLE = "echo $$ > pid; for i in $(seq 600); do sleep 0.05; done"
+NEEDS_PS = pytest.mark.skipif(not os.access("/bin/ps", os.X_OK), reason="needs ps")
 
 
-@pytest.fixture(params=["linux", "fallback"])
+@pytest.fixture(params=["linux", pytest.param("fallback", marks=NEEDS_PS)])
 def platform(request, monkeypatch):
     if request.param == "fallback":
-        if not os.access("/bin/ps", os.X_OK):
-            pytest.skip("needs ps")
         monkeypatch.setattr(pool, "_BOOTSTRAP", pool._BOOTSTRAP.replace("main()", WITHOUT_LINUX))
     pool.close_all()
     yield

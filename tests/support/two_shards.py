@@ -82,7 +82,8 @@ def pytest_generate_tests(metafunc):
     file, name = metafunc.module.__name__.removeprefix("tests."), metafunc.function.__name__
     has_one_node = "tmp_path" in metafunc.fixturenames and "three" not in metafunc.fixturenames
     if file in FILES and has_one_node and name not in ONE_SHARD_ONLY:
-        metafunc.parametrize("layout", ["one-shard", "two-shards"], indirect=True)
+        layouts = ["one-shard", pytest.param("two-shards", marks=pytest.mark.slow)]
+        metafunc.parametrize("layout", layouts, indirect=True)
 
 
 @pytest.fixture(autouse=True)

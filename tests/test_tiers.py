@@ -1,0 +1,62 @@
+"""The division of the main suite between `make test` and `make test-slow`."""
+
+import os
+import subprocess
+import sys
+
+from tests import tiers
+
+FILES = {
+    "test_plain.py": """
+import pytest
+
+def test_new(): ...
+
+@pytest.mark.slow
+def test_marked(): ...
+
+@pytest.mark.skipif(False, reason="needs a program")
+def test_conditional(): ...
+
+@pytest.mark.parametrize("size", ["a", "b"])
+@pytest.mark.parametrize("seed", [7, 8, 9])
+def test_seeds(seed, size): ...
+""",
+    "test_harness.py": """
+import pytest
+from tests.support.programs import require
+
+def test_program(): ...
+
+@pytest.mark.quick
+def test_exception(): ...
+""",
+    "test_module.py": "from tests.support import folders, programs\ndef test_module(): ...",
+}
+
+
+def collect(folder, *options):
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--collect-only", "-q"]
+    env = os.environ | {
+        "PYTHONPATH": str(tiers.TESTS.parent),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    output = subprocess.check_output([*command, *options], cwd=folder, env=env, text=True)
+    return {line.partition("::test_")[2] for line in output.splitlines() if "::test_" in line}
+
+
+def test_each_test_is_in_exactly_one_tier(tmp_path):
+    for name, source in FILES.items():
+        (tmp_path / name).write_text(source)
+    quick = {"new", "exception", "seeds[7-a]", "seeds[7-b]", "seeds[8-a]", "seeds[8-b]"}
+    slow = {"marked", "conditional", "seeds[9-a]", "seeds[9-b]", "program", "module"}
+    assert collect(tmp_path, "--tier=quick") == quick
+    assert collect(tmp_path, "--tier=slow") == slow
+    assert collect(tmp_path) == quick | slow
+
+
+def test_the_lists_name_files_that_exist():
+    assert [path for path in tiers.SLOW_PATHS if not (tiers.TESTS / path).exists()] == []
+    for module in tiers.SLOW_HARNESSES:
+        path = module.replace("tocsin_node", "node.tocsin_node").replace(".", "/")
+        assert (tiers.TESTS.parent / f"{path}.py").exists(), module

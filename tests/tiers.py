@@ -1,0 +1,72 @@
+"""Divides the main suite between `make test` and `make test-slow`. Each test is in one tier.
+
+A test is slow if it has the `slow` mark or a `skipif` mark, or if its `seed` parameter is not among
+its first two. Otherwise it is slow if its file is, unless it has the `quick` mark. A file is slow
+if it is listed in `SLOW_PATHS` or imports one of `SLOW_HARNESSES`.
+"""
+
+import functools
+import re
+from collections import defaultdict
+from pathlib import Path
+
+TESTS = Path(__file__).parent
+QUICK_SEEDS = 2
+
+# These start nodes as processes, or need the git history or a system program.
+SLOW_HARNESSES = (
+    "tests.support.cluster",
+    "tests.support.deployment",
+    "tests.support.programs",
+    "tests.support.released",
+    "tests.support.shard_processes",
+    "tocsin_node.verify.scratch",
+)
+
+# Folders and files in which most tests take over a second, or need more than Python.
+SLOW_PATHS = (
+    "cluster/",
+    "docs/test_first_screen.py",
+    "docs/test_site.py",
+    "docs/test_tutorial.py",
+    "release/",
+    "verify/test_drill.py",
+)
+
+
+def divide(items):
+    """Returns the tests by tier, in their given order."""
+    tiers = {"quick": [], "slow": []}
+    seeds = defaultdict(list)
+    for item in items:
+        slow = _is_late_seed(item, seeds[item.parent, item.name.partition("[")[0]]) or _is_slow(
+            item
+        )
+        tiers["slow" if slow else "quick"].append(item)
+    return tiers
+
+
+def _is_late_seed(item, first_seeds):
+    """Whether the test's seed comes after `first_seeds`, which this fills for each function."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "seed" not in parameters:
+        return False
+    if len(first_seeds) < QUICK_SEEDS and parameters["seed"] not in first_seeds:
+        first_seeds.append(parameters["seed"])
+    return parameters["seed"] not in first_seeds
+
+
+def _is_slow(item):
+    marks = {mark.name for mark in item.iter_markers()}
+    return bool(marks & {"slow", "skipif"}) or ("quick" not in marks and _is_slow_file(item.path))
+
+
+@functools.cache
+def _is_slow_file(path):
+    if path.is_relative_to(TESTS) and path.relative_to(TESTS).as_posix().startswith(SLOW_PATHS):
+        return True
+    source = path.read_text(encoding="utf-8")
+    imported = set(re.findall(r"(?m)^ *(?:from|import) ([\w.]+)", source))
+    for package, names in re.findall(r"(?m)^ *from ([\w.]+) import (\([^)]*|.*)", source):
+        imported.update(f"{package}.{name}" for name in re.findall(r"\w+", names))
+    return not imported.isdisjoint(SLOW_HARNESSES)
