@@ -18,7 +18,7 @@ class Entry(NamedTuple):
 
 
 class LogIndex:
-    """Within a namespace, the logs of failures and each job's newest log go last."""
+    """Orders logs for deletion. In a namespace, failures and each job's newest log go last."""
 
     def __init__(self, entries: Iterable[tuple[str, Entry]] = ()) -> None:
         self.sizes = shares.Holdings()

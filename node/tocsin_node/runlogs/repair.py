@@ -30,7 +30,7 @@ from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runlogs.store import Copy, Holding, Key, Store
 
 BYTES_PER_S = 8 * 1024**2
-LOGS_PER_S = 500  # compared with the other members
+LOGS_PER_S = 500  # most logs per second that are compared with other members
 HANDOVER_SPEEDUP = 4
 BATCH = 100
 TIMEOUT_S = 30.0  # a member that has just started first reads its folder
@@ -39,7 +39,7 @@ PASS_EVERY_S = 3600.0
 RETRY_S = 60.0  # after a pass in which a call failed
 ABSENT_S = 600.0  # until then, a silent member is assumed to keep its copies
 SETTLE_S = 2.0  # after a removal, for uploads that were already on their way here
-HANDOVER_STALL_S = 30.0  # without progress
+HANDOVER_STALL_S = 30.0  # a handover gives up after this long without progress
 IDENTITY_S = 1.0  # how long a member's published hash is reused
 
 log = logging.getLogger(__name__)

@@ -37,7 +37,7 @@ from tocsin_node.runlogs.index import Entry, LogIndex
 ABOVE_RAFT_MARGIN_BYTES = 1024**3
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
-FULL = 0.99  # of a limit; from there on, a copy displaces another log
+FULL = 0.99  # above this share of a limit, a copy displaces another log
 
 _KEY = re.compile(r"[0-9a-f]{64}")
 
@@ -177,7 +177,7 @@ class Store:
             return limits.age_s
 
     def holdings(self, keys: Iterable[str]) -> dict[str, Holding]:
-        """Leaves out the logs that this member does not have."""
+        """What this member has of each log, leaving out those that it lacks."""
         return {key: held for key in keys if (held := self.holding(key)).owner}
 
     def holding(self, key: str) -> Holding:

@@ -1,4 +1,4 @@
-"""Lets a subscription to alarms, which lives in one shard, hear the alarms of the others."""
+"""Passes the alarms of other shards to an alarm subscription, which lives in one shard."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class Clocks:
     async def _ask_all(
         self, method: Method, request: Any, context: CallContext, *, passed_over: str = ""
     ) -> list[bytes]:
-        """Raises the first error once all have answered; `passed_over` only if all give it."""
+        """Calls every shard, then raises the first error. `passed_over` counts only from all."""
         answers = await asyncio.gather(
             *(self._routing.ask(shard, method, request, context) for shard in self._shards()),
             return_exceptions=True,
@@ -92,7 +92,7 @@ class Clocks:
     async def _apply(
         self, method: Method, request: Any, context: CallContext
     ) -> cluster_pb2.ApplyTzdataResponse:
-        """Holds back moves until all shards have begun. Then their bulk operations do."""
+        """Blocks moves until all shards have begun the update, whose bulk operations then do."""
         context.caller.require(Role.ADMIN)
         peers, kind = self._routing.peers, ExclusiveKind.TZDATA
         begin = BeginExclusive(kind, _HOLDER, EXCLUSIVE_MS)
@@ -112,7 +112,7 @@ class Clocks:
 
 
 def _merge_changes(parts: Sequence[Any]) -> None:
-    """Gives the first part the progress of all. It has ended once each part's has."""
+    """Merges all parts' progress into the first. The change has ended once every part has."""
     changes = [part.change for part in parts if part.HasField("change")]
     if not changes:
         return

@@ -38,7 +38,7 @@ class Directory:
         self._notes: OrderedDict[str, _Note] = OrderedDict()
 
     def hint(self, namespace: str) -> int | None:
-        """None if no placement is known."""
+        """The shard that probably owns a namespace; None if no placement is known."""
         sharding, note = self._replica.state.sharding, self._note(namespace)
         if sharding.shard_id != HOME and sharding.owns(namespace):
             return sharding.shard_id

@@ -72,7 +72,7 @@ def lock_file(data_dir: Path, node_id: str) -> Path:
 
 
 def read_plan(config: Config, node_id: str, shard_id: int) -> Plan:
-    """Raises WrongDataDir."""
+    """Reads the plan in a shard's folder. Raises WrongDataDir."""
     folder = shard_folder(config.data_dir, node_id, shard_id)
     try:
         return _read(folder / PLAN_NAME, Plan)
@@ -87,7 +87,7 @@ def write_plan(folder: Path, plan: Plan) -> None:
 
 
 def read_roster(home_folder: Path) -> Roster:
-    """A missing or damaged file counts as empty, because home's process writes it again."""
+    """Reads the roster. A missing or damaged file counts as empty: home's process rewrites it."""
     try:
         return _read(home_folder / ROSTER_NAME, Roster)
     except (OSError, ValueError, msgspec.DecodeError):

@@ -26,7 +26,7 @@ from tocsin_node.shards.procedures import Peers, Procedure
 
 LOOK_S = 0.25
 CHECK_FOLDERS_S = 2.0
-RESTART_AFTER_S = 0.1  # time for the answer to leave
+RESTART_AFTER_S = 0.1  # lets the response be sent first
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class Host:
         return True
 
     async def prepare(self, plan: Plan) -> bool:
-        """A late request is refused, because the node may have voted and lost its folder since."""
+        """Makes a founder's folder, unless it is too late: the node may have voted and lost one."""
         shard = self._replica.state.sharding.shard(plan.id)
         if shard is None or shard.state is not ShardState.FOUNDING:
             raise RequestError("SHARD_REFUSED", "it has not caught up with home")
@@ -133,7 +133,7 @@ class Host:
             unsubscribe()
 
     async def _write_roster(self) -> None:
-        """Only adds knowledge, because a restarted process replays older states."""
+        """Writes the roster, never removing facts, because a restart replays older states."""
         old, shards = self._roster, self._replica.state.sharding.shards.values()
         removed = {*old.removed, *(s.id for s in shards if s.state is ShardState.REMOVED)}
         active = {*old.active, *(s.id for s in shards if s.state is ShardState.ACTIVE)} - removed

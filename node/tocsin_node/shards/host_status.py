@@ -90,7 +90,7 @@ class HostStatus:
     async def _ask_others(
         self, method: Method, request: Any, context: CallContext, like: _Response, within_s: float
     ) -> dict[int, _Response | None]:
-        """None for a process that does not answer in time."""
+        """Calls the other shards' processes. One that does not answer in time yields None."""
         within_s = min(within_s, context.timeout_s() / 2)
         bounded = replace(context, time_remaining=lambda: within_s)
 

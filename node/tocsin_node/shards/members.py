@@ -36,7 +36,7 @@ class Members:
         self._peers = peers
 
     async def follow(self, home: Configuration) -> str:
-        """A late copy does no harm: a member is removed only if home names it as removed."""
+        """Applies home's members. A stale copy is safe: only members listed as removed are."""
         engine, offset = self._replica.engine, self._replica.config.port_offset
         own, obstacles = engine.members.configuration, []
         # Removals come first, because a new member is admitted only while all members are up.

@@ -27,7 +27,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
 from tocsin_node.shards.procedures import Peers, Procedure, Procedures
 
-LOAD_TIMEOUT_S = 0.5  # a shard that is slower gets no new namespace
+LOAD_TIMEOUT_S = 0.5  # a shard that is slower to answer gets no new namespace
 LOAD_FRESH_MS = 2_000
 
 
@@ -152,7 +152,7 @@ class Placing:
             return math.inf
 
     async def _load(self, _: bool) -> int:
-        """A namespace counts as a job, so that empty ones are spread too."""
+        """This shard's load. Each namespace counts as a job, so that empty ones are spread too."""
         state = self._replica.state
         return len(state.jobs) + len(state.sharding.ownership)
 
@@ -164,7 +164,7 @@ class Placing:
 
 
 def least_loaded(state: State, loads: dict[int, float]) -> int:
-    """Of equally loaded shards the newest, since home has other duties."""
+    """The least loaded shard. On a tie it is the newest, since home has other duties."""
     shards = [shard.id for shard in state.sharding.active()]
     return min(shards, key=lambda shard: (loads.get(shard, math.inf), -shard))
 

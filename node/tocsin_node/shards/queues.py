@@ -33,7 +33,7 @@ from tocsin_node.shards.routing import Routing
 
 WAIT_S_MAX = 5.0  # for the other shards, in each step
 RECHECK_MS = 2_000
-NAMED_MAX = 5  # users in an error message
+NAMED_MAX = 5  # most namespaces named in an error message
 
 _GET_QUEUE = METHODS[f"{PATH_PREFIX}QueueService/GetQueue"]
 _RESPONSES: dict[str, type[Message]] = {

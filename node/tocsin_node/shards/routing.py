@@ -214,7 +214,7 @@ class Routing:
         return (await self._follow(namespace, method, request, context))[1]
 
     async def _place(self, wishes: list[Wish], context: CallContext) -> None:
-        """Waits while a tied namespace moves, or a backup holds back placements."""
+        """Places namespaces, waiting while a tied one moves or a backup blocks placements."""
         while True:
             try:
                 return await self.directory.place(wishes, context.timeout_s())
@@ -308,7 +308,7 @@ class Routing:
                 yield run_pb2.WatchRunsResponse(revision=sent, heartbeat=True)
 
     async def _until_sharded(self, frames: AsyncGenerator[Message, None]) -> Frames:
-        """A watch that began before the first shard was added would miss the other shards."""
+        """Ends a watch when the first shard is added, because it would miss the other shards."""
         async with aclosing(frames):
             async for frame in frames:
                 if self.is_sharded:

@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from tocsin_node.core.sharding import HOME
 from tocsin_node.shards.survey import Survey
 
-SETTLE_S = 15.0  # for which a leader must have led, and its successor must have been healthy
+SETTLE_S = 15.0  # how long a leader must have led, and its successor been healthy
 PAUSE_MAX_S = 3_600.0
 
 
 def better_leader(shard_id: int, surveys: Mapping[int, Survey], heirs: list[str]) -> str | None:
-    """The heir that leads the fewest shards, if it would even out the counts."""
+    """The eligible member that leads the fewest shards, if a transfer evens out the counts."""
     led = Counter(survey.leader_id for survey in surveys.values())
     target = min(heirs, key=lambda member: (led[member], member), default=None)
     if target is None or led[surveys[shard_id].leader_id] - led[target] < 2:

@@ -12,7 +12,7 @@ from tocsin_node.service.methods import Method
 
 
 def namespaces(state: State, method: Method, request: Any) -> list[str]:
-    """Leaves out invalid names, which every shard rejects in the same way."""
+    """The valid namespaces that a request names. Every shard rejects invalid ones alike."""
     if method.name == "FenceService/GetFence":
         found = _of_fence(state, request.resource)
     else:

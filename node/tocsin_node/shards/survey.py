@@ -16,14 +16,16 @@ from tocsin_node.shards.procedures import Peers, Procedure
 
 SURVEY_TIMEOUT_S = 2.0
 LOAD_WINDOW_S = 10.0
-LAG_MAX = 1_000  # entries, for a member that is to take over
+LAG_MAX = 1_000  # most log entries that a member may lag and still take over
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """Attributes:
-    members: for each one, why it is not a voter yet; empty if it is.
-    heirs: the members that could lead, including the leader.
-    is_held: an operator chose this leader recently.
+    """A leader's report on its shard.
+
+    Attributes:
+        members: for each one, why it is not a voter yet; empty if it is.
+        heirs: the members that could lead, including the leader.
+        is_held: an operator chose this leader recently.
     """
 
     leader_id: str

@@ -34,7 +34,7 @@ class ShardedTriggers:
     async def trigger(
         self, request: job_pb2.StreamTriggersRequest, context: CallContext
     ) -> job_pb2.StreamTriggersResponse:
-        """A shard that fails affects only its own triggers."""
+        """Triggers one message's runs. A shard that fails affects only its own triggers."""
         results: dict[int, _Result] = {}
         by_shard: dict[int, list[int]] = {}
         for at, trigger in enumerate(request.triggers):

@@ -131,7 +131,7 @@ class Backend:
 
 
 class _Pools(NamedTuple):
-    """For the ports of one shard."""
+    """The connection pools for the ports of one shard."""
 
     leader: _EntryPool
     followers: _FollowerPool

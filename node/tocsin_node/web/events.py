@@ -18,7 +18,7 @@ MEDIA_TYPE = "text/event-stream"
 
 
 def event(data: object, *, name: str = "", position: int | None = None) -> bytes:
-    """JSON has no raw line breaks, so the data cannot end the event or forge another."""
+    """Encodes an event. JSON has no raw line breaks, so data cannot end it or forge another."""
     head = (f"event: {name}\n" if name else "") + ("" if position is None else f"id: {position}\n")
     return f"{head}data: {json.dumps(data)}\n\n".encode()
 

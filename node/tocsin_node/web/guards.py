@@ -1,4 +1,4 @@
-"""Checks that every request passes, so that another website cannot act through a user's browser."""
+"""The checks on every request that keep another website from acting through a user's browser."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class Followers:
         self._warned = False
 
     def alarm(self) -> str:
-        """Empty unless the limit is full."""
+        """The alarm's text; empty unless the limit is reached."""
         return self._limit.alarm() if self._limit.is_full else ""
 
     async def count(
@@ -181,7 +181,7 @@ async def _rendered(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
 
 
 async def _events(chunks: AsyncIterator[LogChunk], render: bool) -> AsyncGenerator[bytes, None]:
-    """Events end at whole characters, so resuming from an event's id splits none."""
+    """Encodes chunks as events that end at whole characters, so that resuming splits none."""
     held, end, chunk = b"", 0, LogChunk(0)
     renderer = Renderer() if render else None
     async for chunk in chunks:

@@ -72,7 +72,7 @@ class Shards:
         return self._slots[self.group(request)]
 
     def group(self, request: Any) -> int:
-        """Calls of one group wait for the same shards."""
+        """The slot group of a request. Calls of one group wait for the same shards."""
         if not self.is_sharded:
             return _DIRECT
         if namespace := _namespace(request):

@@ -43,7 +43,7 @@ class Part:
     offset: int = 0
 
     def pieces(self) -> Iterator[bytes]:
-        """Its bytes, unchecked."""
+        """Yields the part's bytes without verifying them."""
         with self.snapshot.path.open("rb") as file:
             file.seek(self.offset)
             for start in range(0, self.snapshot.size_bytes, COPY_BYTES):

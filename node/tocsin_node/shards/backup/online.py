@@ -51,8 +51,10 @@ AWAIT_APPLIED = Procedure("backup.await_applied", int, bool, any_node=True)
 
 
 class OnlineBackup:
-    """Args:
-    ask_stream: makes a user's streaming call, pinned to a shard.
+    """Backs up all shards of a running cluster.
+
+    Args:
+        ask_stream: makes a user's streaming call, pinned to a shard.
     """
 
     def __init__(
@@ -153,7 +155,7 @@ class OnlineBackup:
         return Position(engine.applied_index, active)
 
     async def _await_applied(self, index: int) -> bool:
-        """A follower's part must not predate the last move. The caller's deadline ends the wait."""
+        """Waits for an index, so that a follower's part does not predate the last move."""
         while self._replica.engine.applied_index < index:  # noqa: ASYNC110 - rare and short
             await asyncio.sleep(APPLY_POLL_S)
         return True
@@ -177,7 +179,7 @@ async def _all(work: list[Awaitable[_T]]) -> list[_T]:
 async def _chunks(
     shard: int, first: StreamSnapshotResponse, rest: AsyncIterator[bytes]
 ) -> AsyncIterator[bytes]:
-    """One part, checked against the checksum that its shard sends last."""
+    """Yields one part, and verifies it against the checksum that its shard sends last."""
     checksum, last = hashlib.sha256(first.chunk), first
     yield first.chunk
     async for data in rest:

@@ -29,9 +29,11 @@ from tocsin_node.shards.copies import editions
 
 @dataclass(frozen=True)
 class ShardedPlan:
-    """Attributes:
-    shards: those that get a folder, by id.
-    fingerprint: identifies the whole backup and the shards that were given up.
+    """What a restore of a sharded cluster will write.
+
+    Attributes:
+        shards: those that get a folder, by id.
+        fingerprint: identifies the whole backup and the shards that were given up.
     """
 
     start: restore.Plan
@@ -49,7 +51,7 @@ def plan(
     without: Collection[int] = (),
     **options: Any,
 ) -> ShardedPlan:
-    """As `restore.plan`, whose options and errors it has.
+    """Like `restore.plan`, with the same options and errors.
 
     Args:
         without: shards that the backup lacks, and that the cluster will do without.
@@ -143,7 +145,7 @@ def _require_whole(file: Path, missing: Sequence[int], without: Collection[int])
 
 
 def _as_one(file: Path, survey: Survey, without: Collection[int]) -> Snapshot:
-    """Stands for all parts where a restore needs one backup's index and identity."""
+    """One snapshot that represents all parts, where a restore needs an index and identity."""
     digest = hashlib.blake2b(repr(sorted(set(without))).encode())
     for _, summary in sorted(survey.parts.items()):
         digest.update(backup.fingerprint(summary.part.snapshot).encode())

@@ -22,7 +22,7 @@ from tocsin_node.shards.copies.editions import Tables
 
 
 def settle(state: State, settlement: Settlement) -> None:
-    """Keeps the namespaces that this shard has won, and deletes its other copies."""
+    """Keeps the namespaces that are restored to this shard, and deletes its other copies."""
     sharding, own = state.sharding, state.sharding.shard_id
     lost = frozenset(settlement.lost)
 

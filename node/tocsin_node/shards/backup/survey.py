@@ -126,9 +126,7 @@ class Survey:
         return sorted({HOME, *active} - self.parts.keys())
 
     def settle(self, without: Collection[int] = ()) -> Settlement:
-        """Args:
-        without: missing shards, which are marked as removed.
-        """
+        """Assigns each namespace to a shard. The missing shards in `without` become removed."""
         shards = {
             number: replace(each, state=ShardState.REMOVED) if number in without else each
             for number, each in sorted(self.shards.items())
@@ -181,7 +179,7 @@ def shard_of(part: Part, state: State) -> int:
 
 
 def _recency(state: State, record: Ownership) -> _Recency | None:
-    """None unless the shard holds all of the namespace."""
+    """How recent a shard's copy of a namespace is; None if the copy is incomplete."""
     arrival, departure = state.moves.arrival, state.moves.departure
     if record.phase is Phase.RECEIVING:
         verified = (ArrivalStep.VERIFIED, ArrivalStep.INSTALLING)

@@ -1,4 +1,4 @@
-"""The copied tables at one instant, and the entries that turn one such edition into another.
+"""Editions, which are the copied tables at one instant, and the entries that update a copy.
 
 Comparing editions needs no record of changes, so any leader can bring any shard up to date.
 """

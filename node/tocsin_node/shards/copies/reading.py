@@ -66,7 +66,7 @@ async def read_version(peers: Peers, shard: int, timeout_s: float) -> int:
 
 
 async def read_edition(peers: Peers, shard: int) -> Edition:
-    """Raises RequestError if the shard does not answer, or its copy changes meanwhile."""
+    """Reads a shard's copy. Raises RequestError if it does not answer or changes meanwhile."""
     tables: dict[str, dict[str, Any]] = {name: {} for name in TABLES}
     number = 0
     first = page = await peers.call(shard, READ_COPY, PageRequest(0))

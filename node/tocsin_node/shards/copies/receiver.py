@@ -38,7 +38,7 @@ class Receiver(LeaderLoop):
         self._checked = asyncio.Event()
         self._asking = asyncio.Lock()
         self._asked_count = 0
-        self._is_current = False  # by the last request
+        self._is_current = False  # as of the last request to home
 
     async def checked(self, timeout_s: float) -> None:
         """Waits until this term's leader has looked for a newer copy."""
@@ -50,7 +50,7 @@ class Receiver(LeaderLoop):
             raise RequestError("LEADER_NOT_READY", message) from None
 
     async def refresh(self, timeout_s: float) -> bool:
-        """Takes what home has committed; False if home does not answer. Callers share requests."""
+        """Copies what home has committed; False if it does not answer. Callers share requests."""
         seen = self._asked_count
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(timeout_s, ASK_TIMEOUT_S)), self._asking:
@@ -86,14 +86,14 @@ class Receiver(LeaderLoop):
         return version > 0 and await self._take(version, HOME)
 
     async def _newest_sibling(self) -> tuple[int, int]:
-        """Its version and id."""
+        """The version and id of the other shard with the newest copy."""
         sharding = self._replica.state.sharding
         siblings = [each.id for each in sharding.live() if each.id not in (HOME, sharding.shard_id)]
         versions = await asyncio.gather(*map(self._version_of, siblings))
         return max(zip(versions, siblings, strict=True), default=(0, HOME))
 
     async def _version_of(self, shard: int) -> int:
-        """0 if it does not answer."""
+        """The version of a shard's copy; 0 if it does not answer."""
         try:
             return await read_version(self._peers, shard, ASK_TIMEOUT_S)
         except RequestError:

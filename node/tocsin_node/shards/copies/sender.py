@@ -35,7 +35,7 @@ class _Target:
     """What this leader knows about one shard."""
 
     wake: Wake = field(default_factory=Wake)
-    edition: Edition | None = None  # None until read, and while the outcome of an entry is open
+    edition: Edition | None = None  # None until read, and while an entry's outcome is unknown
     version: int = 0  # that it has confirmed
     behind_since_ms: int | None = None  # elapsed time
     failed: bool = False

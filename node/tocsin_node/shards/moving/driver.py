@@ -32,15 +32,15 @@ from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.shards.moving.site import NoAnswer, Site
 
-PATIENCE_MS = 600_000  # for old leases and bulk operations, over all tries
+PATIENCE_MS = 600_000  # longest total wait for old leases and bulk operations
 LEASE_AGE_MS = 10_000  # a younger lease is expected to end while the namespaces are quiet
 QUIET_MS = 10_000
 REST_MS = 5_000  # between two tries, so that the delayed runs can start
 TRIES = 3
 STALLED_MS = 30_000
-LOOK_MS = 1_000  # between two scans of the leases while waiting
+LOOK_MS = 1_000  # interval between lease scans while waiting
 CLOCK_WAIT_MS = 20  # while the target's cluster time is behind the seal's
-NAMED_MAX = 5  # runs in the message of a failed move
+NAMED_MAX = 5  # most runs named in the message of a failed move
 
 log = logging.getLogger(__name__)
 
@@ -197,7 +197,7 @@ class Driver(LeaderLoop):
     # -- copy and release --------------------------------------------------------------------------
 
     async def _copy(self, departure: Departure) -> None:
-        """Starts from the first piece, because two exports can differ by evicted history."""
+        """Copies all pieces from the start, because two exports can differ by evicted history."""
         pieces = transfer.export(self._site.state, departure.namespaces)
         digest, number, time_slice = b"", 0, TimeSlice(self._site)
         while self._is_current(departure):  # after an abort the data changes again
@@ -215,7 +215,7 @@ class Driver(LeaderLoop):
             await time_slice.pause_if_expired()
 
     async def _ask_target(self, departure: Departure, command: ShardCommand) -> None:
-        """For the steps before the release, which the target may refuse or fail to answer."""
+        """Sends the target a step before the release, which it may refuse or fail to answer."""
         try:
             result = await self._site.execute(departure.target, command)
             if isinstance(result, Rejected) and result.reason is Reason.STALE_PLAN:

@@ -166,7 +166,7 @@ class MoveService:
         return move
 
     async def _described(self, move: Move) -> shard_pb2.Move:
-        """With the source's own account, if the move is running."""
+        """Converts a move, adding the source's progress if it is still running."""
         message = _message(move)
         if message.state == shard_pb2.MOVE_STATE_RUNNING:
             try:

@@ -16,9 +16,9 @@ from tocsin_node.shards.moving import driver
 from tocsin_node.shards.moving.balance import Group
 from tocsin_node.shards.procedures import Procedure, Procedures
 
-TIED = Procedure("move.tied", list[str], Group)  # without a forecast
+TIED = Procedure("move.tied", list[str], Group)  # a namespace's group, without a forecast
 GROUPS = Procedure("move.groups", bool, list[Group])  # True: also namespaces without jobs
-PROGRESS = Procedure("move.progress", int, str)  # of an epoch
+PROGRESS = Procedure("move.progress", int, str)  # takes the move's epoch
 
 RUNS_NAMED_MAX = 3
 

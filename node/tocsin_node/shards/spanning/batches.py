@@ -119,7 +119,7 @@ def interrupted(error: RequestError, request: Any) -> RequestError:
 async def _by_owner(
     routing: Routing, namespaces: list[str], places: list[int], context: CallContext
 ) -> dict[int, list[int]]:
-    """Items with invalid names go with some valid one, since every shard rejects them."""
+    """Groups items by owner. Invalid names join any group, since every shard rejects them."""
     named = dict.fromkeys(filter(None, map(namespaces.__getitem__, places)))
     owners = {namespace: await routing.owner(namespace, context) for namespace in named}
     other = next(iter(owners.values()), routing.shard_id)
@@ -210,7 +210,7 @@ def _select_triggers(request: job_pb2.TriggerJobsRequest, places: list[int]) -> 
 
 
 def _run_names(request: run_pb2.CancelRunsRequest | run_pb2.RetryRunsRequest) -> Sequence[str]:
-    """One invalid name rejects the whole call."""
+    """The run names of a request. One invalid name rejects the whole call."""
     faults = Violations()
     names = run_names(request, faults)
     if request.request_id or not request.validate_only:

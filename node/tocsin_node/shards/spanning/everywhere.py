@@ -21,7 +21,7 @@ CHECK_ID = "check id"  # as the position of a sweep's part: only check its reque
 
 
 async def sweep(spans: Spans, method: Method, request: Any, context: CallContext) -> Message:
-    """Changes nothing if a shard is unavailable, or knows the id from another request."""
+    """Sweeps all shards. Changes nothing if one is unavailable or the request id is reused."""
     is_begun = False
 
     async def merge(span: Span, request: Any) -> Message:
@@ -41,7 +41,7 @@ async def sweep(spans: Spans, method: Method, request: Any, context: CallContext
 async def drain_worker(
     node: ShardNode, method: Method, request: worker_pb2.DrainWorkerRequest, context: CallContext
 ) -> Message:
-    """A process that confirms to one shard drains on all of them."""
+    """Drains a worker. A process that confirms to one shard drains on all of them."""
     shards = parts.active_shards(node.replica.state)
     answers = await _ask_each(node, shards, method, request, context)
     failures = [each for each in answers if isinstance(each, RequestError)]
@@ -63,7 +63,7 @@ async def drain_worker(
 async def remove_host(
     node: ShardNode, method: Method, request: worker_pb2.RemoveHostRequest, context: CallContext
 ) -> Message:
-    """Each shard has its own roster. Home goes first, since it knows every connected host."""
+    """Removes a host from each shard's roster. Home goes first: it knows every connected host."""
     span = Span(node, method, context, None)
     await span.each(span.shards, span.probe)
     answers = await _ask_each(node, [HOME], method, request, context)

@@ -92,7 +92,7 @@ class Listing:
 
 
 async def audit(span: Span, request: job_pb2.AuditJobsRequest) -> Message:
-    """An audit's token names the job and the time at which the next page starts."""
+    """Merges audit pages. Their token names the job and time at which the next page starts."""
     replies = await span.ask_all(request)
     from_ms, to_ms = (
         admission.time_ms(getattr(request, field), field, Violations())
@@ -122,7 +122,7 @@ class _UsagePosition(NamedTuple):
 
 
 async def usage(span: Span, request: usage_pb2.ListUsageRequest) -> Message:
-    """Ranks change all the time, so each shard keeps the order that its first page had."""
+    """Merges usage pages. Ranks keep changing, so each shard keeps its first page's order."""
     parameters = "ListUsage", request.parent, request.query
     requests = dict.fromkeys(span.shards, request)
     orders: dict[int, tuple[Version, str]] = {}

@@ -53,7 +53,8 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """
+    """One shard's answer to a `Part`.
+
     Attributes:
         notes: what the merger needs beyond the response.
         shards: the active shards that this one knows of.
@@ -78,10 +79,7 @@ Reader = Callable[[Any, CallContext, Any], Awaitable[tuple[Message, Any]]]
 
 
 class Parts:
-    """
-    Args:
-        forget_scans: discards the cached scans, which may predate a move.
-    """
+    """Serves this shard's parts. `forget_scans` discards cached scans that may predate a move."""
 
     def __init__(
         self,

@@ -34,7 +34,8 @@ from tocsin_node.shards.spanning.ticks import Ticks
 
 
 class Read(NamedTuple):
-    """
+    """One read that spans shards.
+
     Attributes:
         service: the attribute of `Services` that has the handler.
         partial: whether a request may get a partial result, if its caller allows one.

@@ -23,7 +23,7 @@ from tocsin_node.shards.spanning.parts import Answer, Part, Version
 
 PROBE_AFTER_S = 0.5  # a shard that has not answered by then must show that it has a leader
 PROBE_S = 1.5
-MOVE_PATIENCE_S = 1.0  # for which a call is repeated in the node while a move disturbs it
+MOVE_PATIENCE_S = 1.0  # how long the node retries a call that a move disturbs
 RETRY_S = 0.05
 
 _T = TypeVar("_T")
@@ -58,7 +58,8 @@ class Spans:
         partial: bool,
         namespaces: frozenset[str] | None = None,
     ) -> Message:
-        """
+        """Runs one call across the shards.
+
         Args:
             partial: leave out the shards that cannot answer, and list them in `context.missing`.
             namespaces: all that the result depends on. It is complete once their owners answer.
@@ -202,7 +203,7 @@ class Span:
         return {shard: found[0] for shard, found in zip(tasks, results, strict=True) if found}
 
     async def _at_leader(self, shard: int, part: Part) -> Answer:
-        """A slow answer gets the caller's whole deadline, but a shard without a leader does not."""
+        """Asks a shard's leader. A slow one gets the whole deadline; a missing one fails early."""
         calling = self._call(shard, parts.PART, part, part.timeout_s)
         call = spawn(calling, "asking a shard", expected=(Exception,))
         try:

@@ -36,7 +36,7 @@ class Ticks:
             self._task.cancel()
 
     def advance_if_idle(self) -> None:
-        """Does not wait for the entry."""
+        """Proposes an empty entry if the log is idle, without waiting for it."""
         time_ms = self._replica.state.time_ms
         is_idle = self._replica.clock.now_ms() - time_ms > IDLE_MS
         if is_idle and (self._task is None or self._task.done()):

@@ -8,7 +8,7 @@ from bisect import bisect_left, bisect_right
 from tocsin_node.core.movement import Arrival, ArrivalStep
 from tocsin_node.replica import Changes, Replica
 
-WINDOW_MS = 250  # only the first and the last entry of each are recorded
+WINDOW_MS = 250  # only the first and last entry of each window are recorded
 MARKS_MAX = 50_000
 
 

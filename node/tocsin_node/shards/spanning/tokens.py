@@ -21,7 +21,7 @@ def encode(position: object, *parameters: str) -> str:
 
 
 def decode(text: str, kind: type[_T], *parameters: str) -> _T | None:
-    """None unless `encode` made the text with the same parameters."""
+    """Decodes a token; None unless `encode` made it with the same parameters."""
     if len(text) > CHARS_MAX:
         return None
     expected = _digest(parameters)

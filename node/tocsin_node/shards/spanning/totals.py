@@ -24,7 +24,7 @@ _FIXES = {each.name: each.fix for each in vars(kinds).values() if isinstance(eac
 
 
 def queue(rows: list[queue_pb2.Queue]) -> queue_pb2.Queue:
-    """Home has the settings. A worker is connected to several shards, but counts once."""
+    """Merges a queue's rows. Home has the settings, and a worker on several shards counts once."""
     merged = _summed(rows, "held_run_count", "waiting_run_count")
     merged.worker_count = max(row.worker_count for row in rows)
     return merged
@@ -35,12 +35,12 @@ def one_queue(responses: list[queue_pb2.GetQueueResponse]) -> Message:
 
 
 def demand(rows: list[usage_pb2.QueueDemand]) -> usage_pb2.QueueDemand:
-    """The peak is an upper bound, since the shards' busiest minutes may differ."""
+    """Sums demand. The peak is an upper bound, since the shards' busiest minutes may differ."""
     return _summed(rows, "ready_count", "running_count", "upcoming_count", "upcoming_peak_count")
 
 
 def worker(rows: list[worker_pb2.Worker]) -> worker_pb2.Worker:
-    """A process is lost only if no shard is connected to it."""
+    """Merges a worker's rows. It is lost only if no shard is connected to it."""
     merged = _summed(
         sorted(rows, key=lambda row: (row.lost, -_ms(row.last_heartbeat_time))), "busy"
     )
@@ -55,7 +55,7 @@ def host(rows: list[worker_pb2.Host]) -> worker_pb2.Host:
 
 
 def swept(responses: list[Any]) -> Message:
-    """CancelRuns or RetryRuns with a filter."""
+    """Sums the responses to CancelRuns or RetryRuns with a filter."""
     merged: run_pb2.CancelRunsResponse = _summed(responses, "matched_count", "changed_count")
     merged.in_progress = any(each.in_progress for each in responses)
     jobs = sorted(_all(responses, "matched_jobs"), key=lambda job: (-job.run_count, job.job))
@@ -127,7 +127,7 @@ def _hour(hours: list[_Overview.Hour]) -> _Overview.Hour:
 
 
 def forecast(responses: list[_Forecast]) -> Message:
-    """Scans may start in different minutes. The result starts with the latest of them."""
+    """Sums forecasts, from the latest of their starting minutes."""
     merged, minutes = _Forecast(), _forecast.MINUTES
     if not set_scan_time(merged, responses):
         return merged
@@ -153,7 +153,7 @@ def forecast(responses: list[_Forecast]) -> Message:
 
 
 def set_scan_time(merged: Any, responses: Sequence[Any]) -> bool:
-    """Sets the oldest one. Returns False instead if a shard's first scan is still running."""
+    """Sets the oldest scan time, or returns False if a shard's first scan is still running."""
     if not all(each.HasField("scan_time") for each in responses):
         return False
     put_time(merged.scan_time, min(_ms(each.scan_time) for each in responses))

@@ -63,7 +63,7 @@ async def access_log(view: View) -> Response:
 
 
 async def list_workers(view: View) -> list[worker_pb2.Worker]:
-    """Empty without a leader, which alone knows the workers."""
+    """The connected workers; empty without a leader, which alone knows them."""
     workers: list[worker_pb2.Worker] = []
     request = worker_pb2.ListWorkersRequest(with_lost=True)
     while not view.stale:

@@ -40,7 +40,7 @@ def form_of(document: Mapping[str, Any]) -> dict[str, str]:
 
 
 def job_of(form: Mapping[str, str]) -> Job:
-    """Raises InvalidArgument with one line per error."""
+    """Builds a job from the form. Raises InvalidArgument with one line per error."""
     document: dict[str, Any] = {
         key: form[key] if key in ("command", "description") else form[key].strip()
         for key in _enabled(form)

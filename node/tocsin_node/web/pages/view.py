@@ -57,7 +57,7 @@ class View:
         return int(text)
 
     def instant(self, key: str) -> datetime | None:
-        """A time without an offset is in the user's zone."""
+        """Parses a time in the query. One without an offset is in the user's zone."""
         try:
             text = self.query(key)
             return in_zone(parse_instant(text), str(self.zone), option=key) if text else None
