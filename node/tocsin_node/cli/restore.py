@@ -1,4 +1,4 @@
-"""`tocsin restore`: data folders from a backup; no node may run."""
+"""`tocsin restore`: creates data folders from a backup, while all nodes are stopped."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup import restore as sharded
 
 ALL = "all"
-SHOWN = 20  # runs that are listed for people
+SHOWN = 20  # in-flight runs listed in the text output
 
 
 @click.command()

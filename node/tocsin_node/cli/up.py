@@ -1,7 +1,6 @@
 """`tocsin up` runs all nodes of a cluster file on this machine.
 
-`up` only starts processes, passes on what they print, says who leads, and stops them. What a node
-does, and whether its file is right, is for `tocsin_node`.
+It starts the processes, relays their output, reports the leader, and stops them.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ POLL_INTERVAL_S = 0.5
 POLL_TIMEOUT_S = 2.0
 # Elections take a second or two; after this long without a leader, something is wrong.
 LEADER_EXPECTED_S = 15.0
-# The longest line that is passed on whole.
+# The longest line of a node's output that is relayed.
 LINE_BYTES_MAX = 1024 * 1024
 
 _READY = re.compile(r"node (?P<id>\S+) ready: (?P<where>.*)")
@@ -122,7 +121,7 @@ class _Up:
         self._children: list[_Child] = []
         self._stops_asked = 0
         self._failed_start = False
-        # What other commands need to find the cluster, too.
+        # The option that suggested commands need to find this cluster.
         self._option = "" if path == Path("cluster.yaml") else f" -c {path}"
 
     async def run(self) -> int:
@@ -166,7 +165,7 @@ class _Up:
         return _Child(node_id, process)
 
     async def _live(self, child: _Child) -> None:
-        """Passes on what the node prints until it has ended, and says how it ended."""
+        """Relays a node's output until it exits, and reports an unexpected exit."""
         assert child.process.stdout is not None
         while line := await _line(child.process.stdout):
             self._pass_on(child, line)
@@ -197,7 +196,7 @@ class _Up:
             _output.note(f"{child.node_id} | {line}")
 
     async def _tell_who_leads(self) -> None:
-        """Says who leads, each time that changes; only reads, so it may end at any point."""
+        """Prints each change of leader. It only reads, so it can be cancelled at any point."""
         for child in self._children:
             await child.ready.wait()
         loop = asyncio.get_running_loop()
@@ -206,7 +205,7 @@ class _Up:
             while True:
                 leader, term = await _leader(client, self._node_ids)
                 if self._stops_asked:
-                    return  # each handover on the way down would be told as news
+                    return  # do not report leadership transfers during shutdown
                 if leader and (leader, term) != known:
                     click.echo(f"{leader} leads (term {term}); Ctrl-C stops these nodes")
                     sys.stdout.flush()
@@ -239,7 +238,7 @@ class _Up:
 
 
 async def _line(stream: asyncio.StreamReader) -> str:
-    """The next line without its end; a blank for an empty one, and empty at the stream's end."""
+    """The next line without its newline. An empty line gives " ", and end of stream gives ""."""
     try:
         raw = await stream.readline()
     except ValueError:

@@ -1,7 +1,7 @@
-"""What the demonstration's last line counts, from the verdict of the fault drill's judge.
+"""Computes the counts in the demo's last line, with the checker of `tocsin verify`.
 
-The witnesses are those of `tocsin verify`: nominal times recomputed from what was submitted, the
-cluster's ledger and run records, and what the commands wrote as they started. Pure.
+It compares the submitted schedules, the cluster's ledger and runs, and the starts that the commands
+recorded.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from tocsin_node.verify.checker import judge, nominal_times
 from tocsin_node.verify.history import Execution, History
 from tocsin_node.verify.scratch import Effect
 
-# Rules by which an occurrence has no outcome that counts.
+# A violation of one of these rules counts as a lost occurrence.
 LOST = ("one_outcome", "outcomes_as_configured", "success_was_executed")
 
 
 @dataclass
 class Verdict:
-    """What is printed; `faults`: every broken rule in words, empty: everything holds."""
+    """The counts that the demo prints. `faults` describes each violation, if there is any."""
 
     occurrences_due: int = 0
     runs_succeeded: int = 0
@@ -54,7 +54,7 @@ def audit(history: History) -> Verdict:
 
 
 def executions(effects: Iterable[Effect], utc_offset_ms: int) -> list[Execution]:
-    """What the commands wrote, as the judge takes it; when they ended nobody noted."""
+    """Converts the commands' start records to executions, whose end times are unknown."""
     return [
         Execution(
             run=effect.run,

@@ -1,7 +1,7 @@
-"""The demonstration: what happens when, told as it happens, with the audit at the end.
+"""Runs the demo's steps, narrates them, and audits the result.
 
-Owns the order of events. Every number in its last line comes from audit.py; the story itself judges
-nothing. Data goes to standard output as one line of JSON, everything else to standard error.
+The counts come from audit.py. They go to standard output as one line of JSON, and everything else
+goes to standard error.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ KILL_AT, RESTART_AT, FREEZE_AT, END_AT = 15.0, 26.0, 32.0, 52.0
 FREEZE_PATIENCE_S = 20.0
 START_PATIENCE_S = 60.0
 END_PATIENCE_S = 60.0
-DONE_WITHIN_S = 60.0  # how late late may be is for the fault drill, which bounds it closely
+DONE_WITHIN_S = 60.0  # generous, because only `tocsin verify` checks lateness closely
 
 SETTINGS = """\
 leases: {default: 3s}
@@ -72,12 +72,12 @@ CRONTAB = """\
 
 
 class DemoFailed(Exception):
-    """The story could not be told to its end."""
+    """The demo could not be completed."""
 
 
 @dataclass(frozen=True)
 class Submitted:
-    """A job as it was handed in, and the first instant from which its nominal times count."""
+    """A submitted job, and the instant after which its nominal times are checked."""
 
     name: str
     schedules: tuple[Schedule, ...]
@@ -86,7 +86,7 @@ class Submitted:
 
 
 class Story:
-    """One telling, on one scratch cluster."""
+    """One run of the demo on a temporary cluster."""
 
     def __init__(self, scratch: Scratch, client: AsyncClient, console: Console) -> None:
         self.scratch = scratch
@@ -100,14 +100,14 @@ class Story:
         self.faults: list[Fault] = []
         self.utc_offset_ms = time.time_ns() // 1_000_000 - boottime_ms()
 
-    # -- telling -----------------------------------------------------------------------------------
+    # -- output ------------------------------------------------------------------------------------
 
     def say(self, text: str) -> None:
         self.console.print(f"[dim]{time.monotonic() - self.began:5.1f} s[/dim]  {text}")
 
     @asynccontextmanager
     async def table(self) -> AsyncIterator[None]:
-        """Keeps a table of nodes and runs up to date below the story, on a terminal."""
+        """On a terminal, shows a live table of nodes and runs below the output."""
         if not self.console.is_terminal:
             yield
             return
@@ -142,7 +142,7 @@ class Story:
         table.caption = f"commands started {started}   runs: {counted or 'none yet'}"
         return table
 
-    # -- acting ------------------------------------------------------------------------------------
+    # -- steps -------------------------------------------------------------------------------------
 
     async def tell(self) -> tuple[Verdict, dict[str, object]]:
         for node_id in self.scratch.node_ids:
@@ -302,7 +302,7 @@ class Story:
         )
 
     async def end(self) -> list[JobFacts]:
-        """Pauses every job, waits for what is under way, and collects the facts."""
+        """Pauses every job, waits for the active runs to end, and reads the ledgers."""
         facts = []
         for each in self.submitted:
             paused = await self.client.pause_job(each.name, "the demo is over")
@@ -325,7 +325,7 @@ class Story:
             for each, until_ms in facts
         ]
 
-    # -- looking -----------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     async def status_of(self, node_id: str) -> ClusterStatus | None:
         try:
@@ -334,7 +334,7 @@ class Story:
             return None
 
     async def wait_for_leader(self) -> str:
-        """The node that says of itself that it leads; those that are down are not asked."""
+        """Waits until a running node reports that it leads, and returns its id."""
         found: list[str] = []
 
         async def somebody_leads() -> bool:
@@ -371,7 +371,7 @@ class Story:
     async def until(
         self, what: str, condition: Callable[[], object], patience_s: float = START_PATIENCE_S
     ) -> None:
-        """Waits for a condition, and fails with the logs of what died instead of it."""
+        """Waits for a condition. Raises DemoFailed, with logs, on a timeout or a dead process."""
         deadline = time.monotonic() + patience_s
         while True:
             expected_dead = {self.down} if self.down else set()
@@ -389,7 +389,9 @@ class Story:
             await asyncio.sleep(0.1)
 
     async def avoid_the_minute(self) -> None:
-        """Crontab jobs begin when they are created: not on the edge of the minute they name."""
+        """Waits out the turn of a minute, when a new crontab job's first occurrence is
+        ambiguous.
+        """
         second = datetime.now(UTC).second
         if second in (58, 59, 0):
             await asyncio.sleep(61 - second if second else 1)
@@ -434,7 +436,7 @@ def main(config: str | Path | None, *, keep: bool) -> int:
 
 
 def _write_crontab(scratch: Scratch) -> None:
-    """The example crontab, under a shell that notes each start."""
+    """Writes the example crontab, with a shell that records each start."""
     source = Path(CRONTAB_FILE)
     text = source.read_text() if source.exists() else CRONTAB
     lines = [line for line in text.splitlines() if not line.startswith("SHELL")]
@@ -448,7 +450,7 @@ async def _run(scratch: Scratch, console: Console) -> tuple[Verdict, dict[str, o
 
 
 def _holds(verdict: Verdict, story: dict[str, object]) -> bool:
-    """The audit found nothing, and everything that was to happen did happen."""
+    """Whether the audit passed and every planned fault took place."""
     return (
         not verdict.faults
         and verdict.lost == 0

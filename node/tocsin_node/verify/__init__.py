@@ -1,5 +1,5 @@
-"""The fault drill: a scratch cluster that is hurt on purpose, and a judge of what came of it.
+"""`tocsin verify`: injects faults into a temporary cluster and checks Tocsin's guarantees.
 
-`tocsin verify` tells users what the tests of this repository tell its authors: history.py has what
-was seen, judge.py decides, linear.py searches an order of operations, the rest makes it happen.
+A drill is one run of a scenario (scenarios.py) with one seed. drill.py runs it, history.py defines
+what it records, and checker.py checks that history, using linear.py for linearizability.
 """

@@ -1,7 +1,7 @@
-"""Holds a history against the promises, one rule each, and names every history that breaks one.
+"""Checks a history against Tocsin's guarantees, with one rule for each.
 
-Owns no process and asks nobody: facts in, a verdict out. It recomputes the nominal times from what
-was submitted, and believes the cluster only where handlers, targets and callers bear it out.
+It does no I/O. It recomputes the nominal times from the submitted jobs, and checks the cluster's
+records against what handlers, the target and clients saw. Reports show each rule's docstring.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tocsin_node.verify.history import (
 
 @dataclass(frozen=True)
 class Broken:
-    """One way in which a history breaks a rule."""
+    """One violation of a rule."""
 
     rule: str
     what: str
@@ -42,7 +42,7 @@ class Broken:
 
 @dataclass
 class Verdict:
-    """What was counted, and what was broken; `broken` empty: every rule holds."""
+    """The violations and counts of a history. `broken` is empty if every rule holds."""
 
     broken: list[Broken] = field(default_factory=list)
     counted: dict[str, int] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class Verdict:
 
 
 def judge(history: History) -> Verdict:
-    """Every rule, over the whole history."""
+    """Checks every rule against the history."""
     verdict = Verdict()
     for rule, check in RULES.items():
         verdict.broken.extend(Broken(rule, what) for what in check(history))
@@ -134,12 +134,12 @@ def one_outcome(history: History) -> Iterator[str]:
 def _fault_of(
     job: JobFacts, time_ms: int, kept: OccurrenceRange, runs: Mapping[str, Run]
 ) -> str | None:
-    """Why an occurrence that is said to have run does not count as done; None when it does."""
+    """What is wrong with the run that covers an occurrence; None if nothing is."""
     name = f"{job.name}/{utc_name(time_ms)}"
     if kept.outcome is OccurrenceOutcome.COALESCED:
         name = kept.run
     elif kept.outcome is not OccurrenceOutcome.RUN:
-        return None  # whether that was allowed is for outcomes_as_configured
+        return None  # outcomes_as_configured checks the other outcomes
     run = runs.get(name)
     if run is None:
         return f"{name} is in the ledger, but the run does not exist"
@@ -205,7 +205,7 @@ def done_in_time(history: History) -> Iterator[str]:
         if run.job not in judged or run.end_time is None or run.due_time is None:
             continue
         due_ms, end_ms = _ms(run.due_time), _ms(run.end_time)
-        # Every fault that reaches into the time between starts the clock again when it ends.
+        # A fault that overlaps the allowed time restarts it from the end of the fault.
         start_ms, moved = due_ms, True
         while moved:
             moved = False
@@ -221,7 +221,7 @@ def done_in_time(history: History) -> Iterator[str]:
 
 
 def _waits(history: History) -> dict[str, int]:
-    """Longest time that a job's runs may wait for each other, by what their handlers took."""
+    """Extra time per job for runs that wait for each other: twice its longest execution."""
     longest: dict[str, int] = defaultdict(int)
     for each in history.executions:
         if each.end_ms is not None:
@@ -350,7 +350,7 @@ def reads_see_writes(history: History) -> Iterator[str]:
 
 def log_goes_on(history: History) -> Iterator[str]:
     """A write that follows an acknowledged write comes after it in the log."""
-    # Indexes of different shards cannot be compared, but a namespace's rise across its moves.
+    # Indexes of different shards are not comparable, but one namespace's rise even across moves.
     by_namespace: dict[str, list[Operation]] = defaultdict(list)
     for op in history.operations:
         by_namespace[namespace_of(op.job)].append(op)
@@ -402,7 +402,7 @@ def limits_hold(history: History) -> Iterator[str]:
 
 
 def _crowding(name: str, limit: int, executions: Sequence[Execution]) -> Iterator[str]:
-    # One that begins in the millisecond in which another ends does not meet it.
+    # An execution that starts in the millisecond in which another ends does not overlap it.
     lasting = [(each.start_ms, each.end_ms or 0, each.run) for each in executions]
     lasting = [(start, end, run) for start, end, run in lasting if end > start]
     moments = sorted(
@@ -459,11 +459,11 @@ RULES: Mapping[str, Callable[[History], Iterator[str]]] = {
 }
 
 
-# ---- what is counted
+# ---- counts
 
 
 def outcome_at(job: JobFacts, time_ms: int) -> OccurrenceOutcome | None:
-    """What the ledger says of one nominal time (UTC milliseconds)."""
+    """The ledger's outcome for one nominal time (UTC milliseconds)."""
     for kept in job.ledger:
         if _ms(kept.from_time) <= time_ms <= _ms(kept.to_time):
             return kept.outcome
@@ -493,7 +493,7 @@ def _counts(history: History) -> dict[str, int]:
 
 
 def lateness_ms(history: History, job: str = "") -> list[int]:
-    """How late each run of a job (or of all) was first executed, against its due time; in order."""
+    """The sorted delays from due time to first execution, for one job's runs or for all runs."""
     due = {
         run.name: run.due_time
         for run in history.runs

@@ -1,6 +1,6 @@
-"""The scratch cluster of a drill: nodes whose links, clocks and disks can be bent, and workers.
+"""A drill's temporary cluster of nodes and workers, with methods that inject faults.
 
-Owns the processes and knows how to hurt each of them; when, and what for, is said by a scenario.
+The scenarios decide which faults to inject, and when.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ SMALL_DISK = "300m"  # nodes refuse changes when less than 256 MiB are free
 
 
 class DrillFailed(Exception):
-    """The drill could not be held; this says nothing about the promises."""
+    """The drill could not be completed. This does not mean that a guarantee was violated."""
 
 
 class Cluster(Scratch):
-    """Nodes, workers, links between nodes, and what was done to them.
+    """The nodes, workers and network relay of a drill, and the faults injected so far.
 
     Args:
-        settings: sections of cluster.yaml; None: the cluster is somebody else's, at `address`.
-        bent: nodes whose wall clock and disk can be bent.
+        settings: sections of cluster.yaml; None to use the existing cluster at `address`.
+        bent: the nodes whose wall clock and disk can be manipulated (see preload.py).
         relayed: whether the nodes reach each other through links that can be cut.
-        small_disks: whether each node's data is on a small file system, which is gone with the
-            node, since only its process sees it.
+        small_disks: whether each node's data is on a small private tmpfs, which is lost when the
+            node exits.
         secured: whether it uses TLS and tokens.
     """
 
@@ -60,7 +60,7 @@ class Cluster(Scratch):
         self.faults: list[Fault] = []
         self.target_file = folder / "target.sqlite"
         self.address = address or str(self.config)
-        self.queue = "default"  # from which its workers take
+        self.queue = "default"  # the queue that the workers serve
         self.client = AsyncClient(self.address, timeout=10, credentials=self.credentials)
         self.orders: dict[str, preload.Orders] = {}
         self.relay: Relay | None = None
@@ -80,7 +80,7 @@ class Cluster(Scratch):
 
     @asynccontextmanager
     async def up(self, workers: Sequence[str], slots: int) -> AsyncIterator[None]:
-        """Everything started and ready; everything ended afterwards."""
+        """Starts all processes and waits until they are ready. Stops them on exit."""
         try:
             if self.relay is not None:
                 await self.relay.__aenter__()
@@ -96,7 +96,7 @@ class Cluster(Scratch):
                 await self.relay.__aexit__(None, None, None)
 
     async def start_workers(self, workers: Sequence[str], slots: int) -> None:
-        """Workers with a session each."""
+        """Starts the workers, and waits until each has a session."""
         for worker in workers:
             self.start_drill_worker(worker, slots)
         await self.until("every worker has a session", lambda: self.have_sessions(workers))
@@ -117,7 +117,7 @@ class Cluster(Scratch):
         return [self.address, str(self.target_file), worker, str(slots), self.queue]
 
     def _write_routes(self) -> list[Route]:
-        """A cluster file for each node, in which the others stand under ports of the relay."""
+        """Writes a cluster file for each node, in which its peers' addresses are relay ports."""
         text = self.config.read_text()
         raft = {node_id: int(port) for node_id, port in _raft_ports(text)}
         ways = list(permutations(self.node_ids, 2))
@@ -137,10 +137,10 @@ class Cluster(Scratch):
             (self.folder / f"{node_id}.yaml").write_text(own)
         return routes
 
-    # -- looking
+    # -- queries
 
     async def status(self, node_id: str) -> ClusterStatus | None:
-        """What a node says of itself; None if it says nothing."""
+        """A node's own status; None if it does not answer in time."""
         try:
             async with asyncio.timeout(ASK_WITHIN_S):
                 return await self.client.cluster_status(node_id)
@@ -148,7 +148,7 @@ class Cluster(Scratch):
             return None
 
     async def leader(self, *, not_one_of: Iterable[str] = ()) -> str:
-        """The node that says of itself that it leads, once there is one in the newest term."""
+        """Waits until a node reports that it leads, and returns the one with the newest term."""
         others = set(not_one_of)
         found: list[str] = []
 
@@ -164,7 +164,7 @@ class Cluster(Scratch):
         return found[0]
 
     async def have_sessions(self, workers: Sequence[str]) -> bool:
-        """Whether each of these workers has one session, and no old one besides."""
+        """Whether each of these workers has exactly one session."""
         there = [each.worker_id for each in await self.client.list_workers()]
         return sorted(name for name in there if name in workers) == sorted(workers)
 
@@ -175,10 +175,10 @@ class Cluster(Scratch):
         patience_s: float = PATIENCE_S,
         every_s: float = LOOK_EVERY_S,
     ) -> None:
-        """Waits for a condition; if it does not come, says what it was and what was logged.
+        """Waits for a condition.
 
         Raises:
-            DrillFailed
+            DrillFailed: it timed out. The message has `what` and the end of each log.
         """
         try:
             async with asyncio.timeout(patience_s):
@@ -197,10 +197,10 @@ class Cluster(Scratch):
         except ApiError:
             return False
 
-    # -- hurting: each returns when it is done, and `mended` notes from when to when it hurt
+    # -- faults: each method returns once its fault is undone and recorded
 
     def mended(self, kind: str, target: str, start_ms: int) -> None:
-        """Notes a fault that is over now."""
+        """Records a fault that began at `start_ms` and has just ended."""
         self.faults.append(Fault(kind, target, start_ms, boottime_ms()))
 
     async def kill_nodes(
@@ -238,9 +238,7 @@ class Cluster(Scratch):
         kind: str = "worker frozen",
         until: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """Stops a process where it stands, and lets it go on: after that time, and not before
-        `until` holds.
-        """
+        """Suspends a process for `for_s` seconds, and then until `until` holds."""
         start_ms = boottime_ms()
         self.signal(name, signal.SIGSTOP)
         await asyncio.sleep(for_s)
@@ -250,7 +248,7 @@ class Cluster(Scratch):
         self.mended(kind, name, start_ms)
 
     async def cut(self, ways: Iterable[tuple[str, str]], *, for_s: float, name: str) -> None:
-        """Of the leader: holds back what is sent in some directions, then heals everything."""
+        """Blocks the leader's traffic in the given directions for a while."""
         assert self.relay is not None, "the scenario asked for links that can be cut"
         start_ms = boottime_ms()
         await self.relay.cut(ways)
@@ -259,7 +257,7 @@ class Cluster(Scratch):
         self.mended("leader cut off", name, start_ms)
 
     async def follows_or_ends(self, node_id: str) -> bool:
-        """Waits until a node that was started follows, or has ended by itself: then True."""
+        """Waits until a started node has a leader or exits. Returns whether it exited."""
         process = self.processes[node_id]
 
         async def decided() -> bool:

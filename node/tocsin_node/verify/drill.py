@@ -1,6 +1,6 @@
-"""One drill: a cluster, its jobs, its load and its faults; then the history, and the verdict.
+"""Runs one scenario: starts the cluster and its load, injects faults, and checks the history.
 
-Owns the order of events. What hurts, and when, is in scenarios.py; what counts, in checker.py.
+The faults are in scenarios.py, and the checks in checker.py.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ retry: {{initial: {RETRY_S * 1000:g}ms, max_attempts: 10}}
 limits: {{runs_per_job: 100000}}
 raft: {{segment: 4MiB, disk_reserve: 1MiB}}
 """
-# A lease, another if the leader changed in between, the wait before the retry, and 5 s.
+# The limit for a run to finish: a lease, another after a leader change, the retry delay, and 5 s.
 DONE_MS = round((2 * LEASE_S + RETRY_S + 5) * 1000)
 
 
@@ -57,21 +57,21 @@ class Planned:
     work: dict[str, object] = field(default_factory=dict)
     refused_ok: bool = False
     catchup_limit: int = 1000
-    limit: int = 0  # executions at once, of this job or of all that name the same group
+    limit: int = 0  # maximum concurrent executions of this job, or of its group
     group: str = ""
 
 
 @dataclass(frozen=True)
 class Scenario:
-    """What is done to which cluster, and for how long at least.
+    """The cluster, jobs and faults of one test.
 
     Attributes:
-        script: hurts the cluster; the drill ends when it returns.
+        script: injects the faults; the drill ends when it returns.
         small_disks: whether the data of each node is on a small file system of its own.
-        bent: which nodes' clocks and disks can be bent.
-        check: what this scenario asks for beyond the rules: sentences, one for each fault.
-        missing: what this machine lacks for it; empty: nothing.
-        seconds: about how long it takes, for the order in which drills are held.
+        bent: the nodes whose wall clock and disk can be manipulated.
+        check: extra checks of the history; yields a message for each failure.
+        missing: returns why this machine cannot run the scenario, or an empty string.
+        seconds: its approximate duration, for ordering drills and estimating the time left.
         drill: the subclass of `Drill` that runs it, if it needs one.
     """
 
@@ -95,7 +95,7 @@ class Scenario:
 
 @dataclass(frozen=True)
 class Led:
-    """Who said of itself that it leads, at one moment; empty: nobody did."""
+    """The leader at one instant; `node_id` is empty if there was none."""
 
     time_ms: int
     node_id: str
@@ -103,7 +103,7 @@ class Led:
 
 @dataclass(frozen=True)
 class Held:
-    """A drill that was held: what was seen, and what is to be said of it."""
+    """The result of a completed drill."""
 
     scenario: Scenario
     seed: int
@@ -115,7 +115,7 @@ class Held:
 
 
 class Drill:
-    """One scenario, under way."""
+    """One run of a scenario with one seed."""
 
     def __init__(
         self,
@@ -134,13 +134,13 @@ class Drill:
         self.workers = [f"worker-{number + 1}" for number in range(scenario.workers)]
         self.load = Load(self.cluster.address, seed)
         self.utc_offset_ms = _utc_offset_ms()
-        self._offsets: list[tuple[int, int]] = []  # as in the history
+        self._offsets: list[tuple[int, int]] = []  # see History.offsets
         self.reports: list[Report] = []
-        self.wrong: list[str] = []  # what a script saw that it should not have seen
+        self.wrong: list[str] = []  # failure messages from `expect`
         self._first_ms = 0
         self._leaders: list[Led] = []
 
-    # -- what scripts use
+    # -- for scenario scripts
 
     @property
     def loads(self) -> Sequence[Load]:
@@ -153,7 +153,7 @@ class Drill:
         return boottime_ms()
 
     async def rest(self, seconds: float) -> None:
-        """Lets the cluster be."""
+        """Lets the cluster run undisturbed."""
         await asyncio.sleep(seconds)
 
     async def settle(self) -> None:
@@ -168,13 +168,13 @@ class Drill:
             self.say(f"check failed: {what}")
             self.wrong.append(what)
 
-    # -- the whole
+    # -- running the drill
 
     async def hold(self) -> Held:
-        """Holds the drill to its end.
+        """Runs the drill and checks its history.
 
         Raises:
-            DrillFailed: it could not be held; that says nothing about the promises.
+            DrillFailed: it could not be completed.
         """
         began = time.monotonic()
         async with self.cluster.up(self.workers, SLOTS), self._watching():
@@ -205,7 +205,7 @@ class Drill:
 
     @asynccontextmanager
     async def _watching(self) -> AsyncIterator[None]:
-        """Has dead workers started again, and leaders noted, meanwhile."""
+        """Restarts dead workers and samples the leader in the background."""
         tasks = [
             asyncio.create_task(self._restart_dead_workers()),
             asyncio.create_task(self._note_leaders()),
@@ -275,7 +275,7 @@ class Drill:
             await asyncio.sleep(0.2)
 
     async def _note_leaders(self) -> None:
-        """Asks every node twice a second, and the wall clock."""
+        """Samples the leader and the wall clock's offset twice a second."""
         while True:
             self._offsets.append((boottime_ms(), _utc_offset_ms()))
             asked = [node for node in self.cluster.node_ids if node not in self.cluster.dead()]
@@ -286,7 +286,7 @@ class Drill:
             await asyncio.sleep(0.5)
 
     async def _end(self) -> list[JobFacts]:
-        """Pauses every job, waits for what is under way, and reads the ledgers."""
+        """Pauses every job, waits for the active runs to end, and reads the ledgers."""
         client, cluster = self.cluster.client, self.cluster
         # Handlers that kill their workers go on doing so until their jobs are paused.
         await cluster.leader()

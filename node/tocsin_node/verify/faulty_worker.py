@@ -1,8 +1,8 @@
-"""A worker that does what no worker should: repeats reports, reports too late, takes and vanishes.
+"""A misbehaving worker: it repeats reports, reports late, and disconnects while holding runs.
 
-It speaks the session's frames itself, since the client library refuses to do any of this. Each
-report is noted with the leader's answer; what that answer has to be, the judge and the scenario
-say. Runs in the process of the drill; its runs are executed at the target like all others.
+It writes session frames itself, because the client library prevents all of this. It records each
+report with the leader's answer, for the checker and the scenario to verify. It runs inside the
+drill's process, and writes to the target like the other workers.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ Lease = worker_pb2.Lease
 
 
 class Rude:
-    """One such worker process, as far as the cluster can tell; several may share the notes.
+    """One misbehaving worker session. Several can share a list of reports.
 
     Args:
-        slots: 0: it takes nothing, and only reports what others had.
-        silent: it never says what has arrived.
+        slots: with 0, it takes no runs and only reports those of other workers.
+        silent: it never acknowledges assignments.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Rude:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Vanishes: nothing is given back."""
+        """Disconnects without releasing its runs."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -102,10 +102,10 @@ class Rude:
         stream.cancel()
         return None
 
-    # -- what it does
+    # -- actions
 
     async def take(self) -> Assignment:
-        """The next run; it is named in heartbeats from now on, unless the worker is silent."""
+        """Waits for the next run. Its lease is then renewed, unless the worker is silent."""
         async with asyncio.timeout(PATIENCE_S):
             item = await self._assigned.get()
         if not self._silent:
@@ -113,11 +113,11 @@ class Rude:
         return item
 
     def forget(self, item: Assignment) -> None:
-        """Names its lease no more, so that it expires."""
+        """Stops renewing a lease, so that it expires."""
         self._held.pop(item.lease.fencing_token, None)
 
     async def report(self, item: Assignment, *, error: str = "") -> worker_pb2.CompletionAcks.Item:
-        """Reports its end, and notes what the leader says to that."""
+        """Reports the end of an attempt, and records the leader's answer."""
         self.forget(item)
         seq = next(self._numbers)
         answer = self._answers[seq] = asyncio.get_running_loop().create_future()
@@ -137,7 +137,7 @@ class Rude:
         return told
 
     def work(self, target: Target, item: Assignment) -> None:
-        """Does at the target what a handler would have done."""
+        """Writes to the target as a handler would."""
         run, token = item.lease.run, item.lease.fencing_token
         noted = target.begin(
             run=run,

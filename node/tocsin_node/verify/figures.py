@@ -1,4 +1,4 @@
-"""How well drills went: gaps and lateness, recomputed from what callers and handlers saw."""
+"""A drill's availability gaps and lateness, computed from what clients and handlers saw."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tocsin_node.verify.checker import lateness_ms
 from tocsin_node.verify.history import Answer, Execution, Fault, History
 from tocsin_node.verify.load import PULSE
 
-# How long after the beginning of a fault a gap is still put down to it, if no other fault begins.
+# A gap is attributed to a fault for this long after the fault ends, unless another fault begins.
 AFTERWARDS_MS = 10_000
 
 
 @dataclass(frozen=True)
 class Asked:
-    """What is asked of the gaps of one kind of fault, in milliseconds; None: nothing."""
+    """The target gaps for one kind of fault, in milliseconds; None means no target."""
 
     write_p50: int | None = None
     write_p99: int | None = None
@@ -35,7 +35,7 @@ class Asked:
         return ", ".join(said)
 
 
-# On a machine that has no other work. A busy one misses them without breaking a promise.
+# These apply to an idle machine. Missing them on a busy one violates no guarantee.
 ASKED: Mapping[str, Asked] = {
     "leader killed": Asked(write_p50=1200, write_p99=3000, start_p50=1500),
     "leader frozen": Asked(write_max=5000, start_max=5000),
@@ -46,13 +46,13 @@ ASKED: Mapping[str, Asked] = {
 
 @dataclass(frozen=True)
 class Figures:
-    """How well it went, in milliseconds; gaps are one for each fault.
+    """A drill's measurements in milliseconds. Gaps are grouped by kind, with one per fault.
 
     Attributes:
         write_gap_ms: the longest time between two acknowledged writes around a fault.
         start_gap_ms: from the beginning of a fault to the first run started under a lease that
             was granted after it.
-        lateness_ms: of each run, from its due time to the first call of its handler.
+        lateness_ms: for each run, the time from its due time to the first call of its handler.
     """
 
     write_gap_ms: dict[str, list[int]] = field(default_factory=dict)
@@ -61,7 +61,7 @@ class Figures:
 
 
 def figures(history: History) -> Figures:
-    """Recomputed from what callers and handlers saw."""
+    """Computes the measurements from a history."""
     found = Figures(lateness_ms=lateness_ms(history))
     starts = sorted(fault.start_ms for fault in history.faults)
     for fault in history.faults:
@@ -88,7 +88,7 @@ class Gaps:
         return max(len(self.write), len(self.start))
 
     def missed(self) -> str:
-        """Which figures are above what is asked; empty: none is."""
+        """The figures that exceed their targets; empty if none does."""
         asked = ASKED.get(self.kind, Asked())
         found = {
             "write_p50": percentile(self.write, 0.5),
@@ -133,7 +133,7 @@ def _pulse_gap(acknowledged: Sequence[int], fault: Fault, until_ms: int) -> int 
     gaps = [
         later - earlier
         for earlier, later in pairwise(near)
-        if not (is_followed and earlier >= fault.end_ms and later > until_ms)  # the next fault's
+        if not (is_followed and earlier >= fault.end_ms and later > until_ms)  # caused by the next
     ]
     return max(gaps, default=None)
 
@@ -162,6 +162,6 @@ def _first_start(executions: Sequence[Execution], fault: Fault) -> int | None:
 
 
 def percentile(values: Sequence[int], share: float) -> int:
-    """The value that a share of all is not above; 0 of none."""
+    """The percentile at `share`, from 0 to 1; 0 if there are no values."""
     ordered = sorted(values)
     return ordered[min(int(len(ordered) * share), len(ordered) - 1)] if ordered else 0

@@ -1,9 +1,8 @@
-"""What was seen during a drill, from the outside: operations, executions, effects, faults.
+"""What a drill observes from outside the cluster: operations, executions, effects and faults.
 
-Nothing here is the cluster's own account of itself, except for the final ledgers, runs, jobs and
-replica states, which the checker compares with the rest. Instants are whole
-milliseconds of this machine's CLOCK_BOOTTIME, which no step of a wall clock moves and which goes on
-during a suspension; `History.utc_offset_ms` turns them into UTC.
+Only the final ledgers, runs, jobs and replica states come from the cluster, and the checker
+compares them with the rest. Instants are milliseconds of CLOCK_BOOTTIME, which is monotonic and
+includes suspension. `History.utc_offset_ms` converts them to UTC.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ class Answer(enum.Enum):
     """How an operation ended, as its caller saw it."""
 
     OK = "ok"
-    REFUSED = "refused"  # a typed refusal: nothing was changed
+    REFUSED = "refused"  # a definite rejection, so nothing changed
     UNKNOWN = "unknown"  # no answer, or one that leaves the outcome open
 
 
@@ -33,7 +32,7 @@ class Operation:
         job: `namespace/job`.
         value: what it wrote, or what `get` found; a trigger's request id.
         end_ms: when the answer came; None: none did.
-        log_index: of the job's last change, as the answer says; 0: it does not say.
+        log_index: the index of the job's last change, from the response; 0 if it has none.
     """
 
     client: str
@@ -49,7 +48,7 @@ class Operation:
 
 @dataclass(frozen=True)
 class Execution:
-    """One call of a handler, noted by the handler itself at a place that outlives its process."""
+    """One call of a handler. The handler records it in the target, which outlives the worker."""
 
     run: str
     job: str
@@ -63,7 +62,7 @@ class Execution:
 
 @dataclass(frozen=True)
 class Write:
-    """One write to a target that keeps the highest fencing token; in the order of the target.
+    """One write to the target, which rejects stale fencing tokens. Writes are listed in order.
 
     Attributes:
         resource: what the token guards: a job that does not overlap, else a run.
@@ -78,7 +77,7 @@ class Write:
 
 @dataclass(frozen=True)
 class Effect:
-    """An effect that came into being, under its idempotency key."""
+    """A side effect at the target, deduplicated by its idempotency key."""
 
     key: str
     run: str
@@ -87,7 +86,7 @@ class Effect:
 
 @dataclass(frozen=True)
 class Report:
-    """One report of an attempt's end, sent by a worker that minds no rule; in order.
+    """One report of an attempt's end that the misbehaving worker sent.
 
     Attributes:
         success: whether it reported a success.
@@ -102,7 +101,7 @@ class Report:
 
 @dataclass(frozen=True)
 class Fault:
-    """Something that was done to the cluster, from its beginning until it was undone."""
+    """An injected fault, from its start until it was undone."""
 
     kind: str
     target: str
@@ -126,12 +125,12 @@ class Overlap(enum.Enum):
 
 @dataclass(frozen=True)
 class JobFacts:
-    """A job as it was handed in, and what the cluster's ledger says of it in the end.
+    """A job as it was submitted, and its final ledger.
 
     Attributes:
-        after_ms, until_ms: UTC; the nominal times between them (the first excluded) are judged, and
-            every one of them is decided by the end.
-        limit: executions that may be under way at once; 0: any number.
+        after_ms, until_ms: the nominal times in (after_ms, until_ms], in UTC, are checked. All of
+            them must be decided by the end.
+        limit: the maximum concurrent executions; 0 for no limit.
         exclusive: its runs do not overlap.
         expect: the exact nominal times (UTC milliseconds) that must have a run of their own, where
             a scenario knows them.
@@ -148,7 +147,7 @@ class JobFacts:
     limit: int = 0
     group: str = ""  # jobs of one group share one limit
     expect: Sequence[int] | None = None
-    refused_ok: bool = False  # its runs may end FAILED or CANCELLED: the scenario makes them
+    refused_ok: bool = False  # the scenario expects runs to end FAILED or CANCELLED
 
     @property
     def exclusive(self) -> bool:
@@ -157,11 +156,11 @@ class JobFacts:
 
 @dataclass(frozen=True)
 class Bounds:
-    """How late may late be; counted from the due time, or from the end of a fault in between.
+    """Time limits for runs, counted from the due time or from the end of an intervening fault.
 
     Attributes:
-        done_ms: until the accepted terminal report of a run of a job that nothing else holds up.
-        early_ms: what seems early by no more is how two clocks were rounded.
+        done_ms: the limit for a run to finish, if nothing else delays it.
+        early_ms: the tolerance for early starts, which covers the rounding of two clocks.
     """
 
     done_ms: int
@@ -189,7 +188,7 @@ class Replicas:
 
 @dataclass(frozen=True)
 class History:
-    """Everything that is judged."""
+    """Everything that the checker looks at."""
 
     utc_offset_ms: int  # UTC = CLOCK_BOOTTIME + this
     bounds: Bounds
@@ -202,17 +201,17 @@ class History:
     jobs: Sequence[JobFacts] = ()
     runs: Sequence[Run] = ()  # as the cluster records them in the end
     stored: Mapping[str, int] = field(default_factory=dict)  # jobs at the end, by name: their uid
-    # The offset as it was read meanwhile, with the instants: this machine's wall clock may be set
-    # right at any time, and a cluster follows it.
+    # Samples of (CLOCK_BOOTTIME, UTC offset). The wall clock may be corrected during a drill, and
+    # the cluster follows it.
     offsets: Sequence[tuple[int, int]] = ()
     replicas: Replicas | None = None  # None: not collected
-    shard_replicas: Mapping[int, Replicas] = field(default_factory=dict)  # of shards but home
+    shard_replicas: Mapping[int, Replicas] = field(default_factory=dict)  # by shard, except shard 0
 
     def latest_utc_ms(self, at_ms: int) -> int:
-        """The latest time that the wall clock may have said up to an instant, as it is never early.
+        """An upper bound on cluster time at an instant, for checking that no run starts early.
 
-        Cluster time does not go back when the wall clock does. Between two readings the later one
-        may hold already.
+        It uses the largest offset so far, because cluster time does not go back with the wall
+        clock. That includes the next sample, whose offset may already have applied.
         """
         latest_ms = self.utc_offset_ms
         for read_ms, offset_ms in self.offsets:

@@ -1,9 +1,8 @@
-"""Whether reads and writes of one job could have happened one after the other, in some order.
+"""Checks that the reads and writes of one job are linearizable.
 
-The search is that of Wing and Gong with the memory of Lowe: an operation may come next if none that
-is still open ended before it began; a state that was reached before with the same operations done
-is not searched again. An operation of unknown outcome may come at any time after its beginning, or
-never. Refuses to give up quietly: a search that grows too long is an error of the drill.
+This is Wing and Gong's search with Lowe's memoisation. An operation may come next if no remaining
+one ended before it began. An operation with an unknown outcome may take effect at any time after
+its start, or never. A search that exceeds STEPS_MAX raises an error, so it never passes by default.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _NEVER = 2**63
 
 
 class SearchTooLong(Exception):
-    """The history of one key has too much at once to be decided."""
+    """A job's history has too many concurrent operations to check."""
 
 
 @dataclass(frozen=True)
@@ -34,7 +33,7 @@ def explain(operations: Sequence[Operation]) -> str | None:
     """None if some order explains all answers; else which operation cannot be placed.
 
     Args:
-        operations: of one job; refused ones say nothing and are left out.
+        operations: those of one job. Rejected ones are ignored.
 
     Raises:
         SearchTooLong
@@ -59,7 +58,7 @@ def explain(operations: Sequence[Operation]) -> str | None:
         seen.add((done, state))
         furthest = max(furthest, done, key=lambda bits: (bits & needed).bit_count())
         open_ends = _NEVER
-        # Only what is not done is looked at: a long history is one with much done.
+        # Scan only the remaining operations, because in a long history most are done.
         left = everything & ~done
         may_be_next: list[int] = []
         while left:
@@ -71,7 +70,7 @@ def explain(operations: Sequence[Operation]) -> str | None:
                     f"{ops[0].job}: too many concurrent operations to check ({len(ops)} in total)"
                 )
             if ops[i].start_ms > open_ends:
-                break  # one that is still open had ended before this began; so for all after it
+                break  # this and all later ones began after a remaining one had ended
             open_ends = min(open_ends, ends[i])
             may_be_next.append(i)
         for i in may_be_next:
@@ -86,7 +85,7 @@ def explain(operations: Sequence[Operation]) -> str | None:
 
 
 def _counts(op: Operation) -> bool:
-    """Triggers change no job, and a read without an answer says nothing."""
+    """Whether an operation matters. Triggers change no job, and a failed read shows nothing."""
     return op.verb != "trigger" and not (op.verb == "get" and op.answer is Answer.UNKNOWN)
 
 

@@ -1,9 +1,8 @@
-"""A drill on a cluster that is in use: canary jobs in a namespace of their own, and own workers.
+"""A drill on a cluster that is in use, with canary jobs in their own namespace.
 
-Reads what it needs, and writes nothing outside its namespace. It hurts its own workers and nothing
-else; what happens to the nodes meanwhile is whatever happens. Whatever it made is removed when it
-ends, also when it is interrupted: jobs, and with them everything that fires; finished runs stay
-until the cluster's own retention takes them.
+It writes nothing outside that namespace, and injects faults only into its own workers. It deletes
+its jobs when it ends, even if it is interrupted. Finished runs stay until the cluster's retention
+removes them.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ TELL_EVERY_S = 5.0
 LOOK_EVERY_S = 0.4
 REMOVE_WITHIN_S = 60.0
 ANSWER_WITHIN_S = 3.0
-SLOWER = 8  # the cluster has other work: a call of each kind every second or so
+SLOWER = 8  # keeps the load light, at about one call of each kind per second
 JOBS = (
     Planned("tick", overlap=Overlap.ALLOW),
     Planned("solo", work={"work_ms": 300}),
@@ -54,7 +53,7 @@ async def addresses(address: str) -> str:
 
 
 class LiveCluster(Cluster):
-    """Somebody else's nodes, and workers of our own."""
+    """An existing cluster's nodes, and the drill's own workers."""
 
     def __init__(self, folder: Path, address: str, queue: str) -> None:
         super().__init__(folder, list(endpoints(address).api), None, address=address)
@@ -64,10 +63,10 @@ class LiveCluster(Cluster):
 
     @asynccontextmanager
     async def up(self, workers: Sequence[str], slots: int) -> AsyncIterator[None]:
-        """The workers started; they and nothing else ended afterwards."""
+        """Starts the drill's workers, and stops them on exit."""
         try:
             await self.leader()
-            # Whatever is in it at the end is deleted, so there must be nothing in it now.
+            # All jobs in the namespace are deleted at the end, so it must start empty.
             if [job async for job in self.client.list_jobs(self.queue)]:
                 raise DrillFailed(f"the namespace {self.queue} has jobs: choose an empty one")
             await self.start_workers(workers, slots)
@@ -115,7 +114,7 @@ class LiveDrill(Drill):
         self._seen: dict[str, Run] = {}
 
     async def hold(self) -> Held:
-        """As Drill.hold; SIGTERM ends it as Ctrl-C does, and what it made is removed."""
+        """Runs the drill. SIGTERM cancels it like Ctrl-C, so that its jobs are deleted."""
         task = asyncio.current_task()
         assert task is not None, "is run by asyncio.run"
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -128,7 +127,7 @@ class LiveDrill(Drill):
         return replace(super()._job(planned, first), **self._ours())  # type: ignore[arg-type]
 
     def _ours(self) -> dict[str, object]:
-        """What canary jobs say for themselves, since the cluster's settings are not the drill's."""
+        """Explicit settings for canary jobs, because the cluster's defaults may differ."""
         retry = RetryPolicy(
             max_attempts=10, initial_backoff=timedelta(seconds=RETRY_S), backoff_multiplier=1
         )
@@ -137,7 +136,7 @@ class LiveDrill(Drill):
 
     @asynccontextmanager
     async def _watching(self) -> AsyncIterator[None]:
-        """Besides what every drill watches: runs, before they are forgotten; and tells of it."""
+        """Also collects runs before they are evicted, prints progress, and cleans up on exit."""
         async with super()._watching():
             tasks = [asyncio.create_task(self._look()), asyncio.create_task(self._tell())]
             try:
@@ -156,13 +155,13 @@ class LiveDrill(Drill):
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _runs(self) -> list[Run]:
-        """Every run that was seen: a cluster as shipped keeps the last twenty of a job."""
+        """Every run seen so far. By default the cluster keeps only the last 20 of each job."""
         async for run in self.cluster.client.list_runs(self.namespace):
             self._seen[run.name] = run
         return list(self._seen.values())
 
     async def _tell(self) -> None:
-        """A line every five seconds."""
+        """Prints a progress line every five seconds."""
         while True:
             await asyncio.sleep(TELL_EVERY_S)
             runs = list(self._seen.values())
@@ -192,7 +191,7 @@ class LiveDrill(Drill):
         return await final_states(read, nodes[leader], list(nodes.values()))
 
     def _changes(self) -> list[Fault]:
-        """Changes of leadership, which are not the drill's doing but excuse what they delay."""
+        """The observed leader changes, recorded as faults so that their delays are allowed."""
         changes, known = [], None
         for led in self._leaders:
             if known is not None and led.node_id and led.node_id != known.node_id:
@@ -226,7 +225,7 @@ class LiveDrill(Drill):
 
 
 async def _script(drill: Drill) -> None:
-    """Hurts one worker of the drill after the other, and lets the rest of the time pass."""
+    """Alternately freezes and kills one of the drill's workers until the time is up."""
     assert isinstance(drill, LiveDrill), "the script of a live drill"
     drill.ends = time.monotonic() + drill.seconds
     freeze = True

@@ -1,7 +1,7 @@
-"""Clients that work through the drill, and note each call as they saw it end.
+"""Clients that generate load during a drill, and record each call and its outcome.
 
-Nothing here is judged or repeated: what a caller cannot know is recorded as unknown. A call that is
-made again under the same request id is noted once, from its first try to its last answer.
+An outcome that the caller cannot know is recorded as unknown. A call that is retried under the same
+request id is recorded once, from its first try to its last response.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from tocsin_node.verify.linear import seen_as
 from tocsin_node.verify.target import boottime_ms
 from tocsin_node.verify.worker import HANDLER
 
-HAND = "hand"  # is triggered
-PULSE = "pulse"  # is written all the time: its answers show how long nobody could write
+HAND = "hand"  # the job that clients trigger
+PULSE = "pulse"  # updated continuously, to measure how long writes are unavailable
 EDITED = ("edited-1", "edited-2", "edited-3")
 
 VALUE_LABEL = "value"
@@ -32,8 +32,8 @@ class Load:
     """Some clients, each with its own connections.
 
     Args:
-        namespace: of all its jobs.
-        like: what the jobs have in common that are triggered and written.
+        namespace: the namespace of all its jobs.
+        like: the template for the jobs that it triggers and updates.
         slower: how many times longer the clients wait between their calls.
         connect: makes a client; by default from `config`.
     """
@@ -77,7 +77,7 @@ class Load:
         await self._note("prepare", "create", self.pulse, "first", lambda: client.create_job(first))
 
     def start(self) -> None:
-        """Begins; everything goes on until `stop`."""
+        """Starts the clients, which run until `stop`."""
         loops = [self._pulse]
         loops += [self._edit] * self._editors + [self._trigger] * self._triggers
         for number, loop in enumerate(loops):
@@ -86,7 +86,7 @@ class Load:
             self._tasks.append(asyncio.create_task(loop(f"client-{number}", client)))
 
     async def stop(self) -> None:
-        """Ends it; calls under way come to their end first."""
+        """Stops the clients after their current calls."""
         self._stopping.set()
         for task in self._tasks:
             await task
@@ -94,7 +94,7 @@ class Load:
             await client.close()
 
     def abandon(self) -> None:
-        """Ends it at once, whatever is under way."""
+        """Cancels the clients at once."""
         self._stopping.set()
         for task in self._tasks:
             task.cancel()
@@ -114,7 +114,7 @@ class Load:
         await self._note(name, "trigger", job, request_id, tries)
 
     async def try_trigger(self, client: AsyncClient, request_id: str) -> str:
-        """One try under a given request id, noted for itself; the run's name if it was answered."""
+        """Makes and records one trigger call. Returns the run's name, or "" if it failed."""
         found: list[str] = []
 
         async def call() -> None:
@@ -191,7 +191,7 @@ class Load:
         except (OutcomeUnknown, DeadlineExceeded, Unavailable):
             answer = Answer.UNKNOWN
         except ApiError as refusal:
-            # What a later try is told does not say what an earlier one without an answer did.
+            # A rejected retry does not prove that an earlier, unanswered try had no effect.
             answer = Answer.UNKNOWN if refusal.may_have_taken_effect else Answer.REFUSED
             reason = refusal.reason
         end_ms = None if answer is Answer.UNKNOWN else boottime_ms()

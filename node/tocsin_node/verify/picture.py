@@ -1,6 +1,6 @@
-"""The picture of one drill over its time: faults, how late runs began, who led. Pure.
+"""Draws a drill's timeline as SVG: faults, the lateness of runs, and leaders.
 
-Everything is drawn to one scale of time, so what a fault did stands under it.
+All rows share one time axis, so a fault's effects appear below it.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from tocsin_node.verify.history import Fault, History
 
 WIDTH, LEFT, RIGHT = 1000, 110, 12
 ROW, PLOT = 18, 130
-LETTER = 6.5  # the width of one, about
-TICK = 60  # between two times at least
+LETTER = 6.5  # approximate width of a character
+TICK = 60  # minimum distance between time labels
 TICKS_S = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600)
-ON_TIME_MS = 10  # whatever is no later is drawn at the bottom
+ON_TIME_MS = 10  # lateness up to this is drawn as on time
 
 FAULT = "#cc4455"
 WITHOUT_RUN = "#8888aa"
@@ -36,7 +36,7 @@ STYLE = (
 
 @dataclass(frozen=True)
 class Bar:
-    """Something that lasted, in a row of its kind."""
+    """A period in one row of the timeline."""
 
     start_ms: int
     end_ms: int
@@ -45,7 +45,7 @@ class Bar:
 
 
 class Scale:
-    """Turns instants (CLOCK_BOOTTIME) into places."""
+    """Converts instants (CLOCK_BOOTTIME) to x coordinates."""
 
     def __init__(self, first_ms: int, last_ms: int) -> None:
         self.first_ms = first_ms
@@ -56,7 +56,7 @@ class Scale:
         return round(LEFT + min(max(share, 0), 1) * (WIDTH - LEFT - RIGHT), 1)
 
     def reach(self, start_ms: int, end_ms: int) -> str:
-        """Where a rectangle lies, and its width: what is short is still seen."""
+        """A rectangle's x and width attributes. A minimum width keeps short periods visible."""
         left = self.x(start_ms)
         return f"x='{left}' width='{max(self.x(end_ms) - left, 2):.1f}'"
 
@@ -87,7 +87,7 @@ def picture(held: Held) -> str:
 
 
 def _row(scale: Scale, y: int, name: str, bars: Iterable[Bar]) -> Iterator[str]:
-    """Bars beside the name of what they are; each says more under the pointer."""
+    """A labelled row of bars, each with a tooltip."""
     yield f"<text class='name' x='{LEFT - 8}' y='{y + 13}'>{html.escape(name)}</text>"
     for bar in bars:
         since_s, until_s = ((ms - scale.first_ms) / 1000 for ms in (bar.start_ms, bar.end_ms))
@@ -105,7 +105,7 @@ def _row(scale: Scale, y: int, name: str, bars: Iterable[Bar]) -> Iterator[str]:
 
 
 def _rows(found: Iterable[tuple[str, Bar]]) -> dict[str, list[Bar]]:
-    """The bars of each name, from left to right; those that overlap are one."""
+    """Groups bars into rows by name, sorted by start, and merges those that overlap."""
     rows: dict[str, list[Bar]] = defaultdict(list)
     for name, bar in sorted(found, key=lambda each: each[1].start_ms):
         row = rows[name]
@@ -126,7 +126,7 @@ def _faults(faults: Iterable[Fault]) -> Iterator[tuple[str, Bar]]:
 
 
 def _without_run(history: History) -> Iterator[tuple[str, Bar]]:
-    """Nominal times that have no run of their own, by what became of them."""
+    """A bar for each ledger range without runs of its own, named by its outcome."""
     for job in history.jobs:
         for kept in job.ledger:
             if kept.outcome is not OccurrenceOutcome.RUN:
@@ -137,7 +137,7 @@ def _without_run(history: History) -> Iterator[tuple[str, Bar]]:
 
 
 def _leaders(seen: Sequence[Led]) -> Iterator[Bar]:
-    """Who led, from when it was first seen until somebody else, or nobody, was."""
+    """A bar for each period in which the same node was seen to lead."""
     nodes = sorted({led.node_id for led in seen if led.node_id})
     spans = [(node_id, next(found).time_ms) for node_id, found in groupby(seen, _node_id)]
     ends = [start_ms for _, start_ms in spans[1:]] + [led.time_ms for led in seen[-1:]]
@@ -152,7 +152,7 @@ def _node_id(led: Led) -> str:
 
 
 def _lateness(scale: Scale, y: int, history: History) -> Iterator[str]:
-    """A dot for each call of a handler; on each line ten times as late as on the one below."""
+    """A dot for each execution, with its lateness on a logarithmic axis."""
     due_ms = {run.name: _ms(run.due_time) for run in history.runs if run.due_time is not None}
     succeeded = {
         (run.name, attempt.fencing_token)
@@ -178,7 +178,7 @@ def _lateness(scale: Scale, y: int, history: History) -> Iterator[str]:
         told = f"{late_ms / 1000:g} s late" if decade else "on time"
         yield f"<text class='name' x='{LEFT - 8}' y='{at + 4}'>{told}</text>"
         yield f"<path class='line' d='M{LEFT},{at}H{WIDTH - RIGHT}'/>"
-    # Many lie on each other, and are drawn once.
+    # Draw coinciding dots only once.
     dots: dict[bool, set[tuple[int, int]]] = {True: set(), False: set()}
     for each, late_ms in late:
         dots[(each.run, each.token) in succeeded].add(

@@ -1,6 +1,6 @@
-"""Builds preload.c and gives orders to the processes that loaded it.
+"""Builds preload.c, and controls the clock and disk faults of processes that load it.
 
-Refuses to pretend: without a C compiler `build` raises, and a drill that needs it cannot be held.
+Without a C compiler `build` raises, so a drill that needs these faults cannot pass without them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def build(folder: Path) -> Path:
 
 
 class Orders:
-    """What one process is told; changes take effect at its next call."""
+    """One process's fault settings, in shared memory. Changes apply from its next call."""
 
     def __init__(self, library: Path, file: Path) -> None:
         self._library = library
@@ -61,17 +61,17 @@ class Orders:
         self._write()
 
     def slow_disk(self, delay_s: float) -> None:
-        """Makes each sync take so much longer."""
+        """Adds a delay to each sync."""
         self._sync_delay_us = round(delay_s * 1e6)
         self._write()
 
     def fail_disk(self, error: int) -> None:
-        """Makes each sync fail with this errno; 0: no more."""
+        """Makes each sync fail with this errno; 0 ends the failures."""
         self._sync_error = error
         self._write()
 
     def fill_disk(self, full: bool) -> None:
-        """Gives no file any more room, and says of every file system that it has none."""
+        """Makes allocations fail, and every file system report no free space."""
         self._disk_full = full
         self._write()
 

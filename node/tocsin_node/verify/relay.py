@@ -1,14 +1,13 @@
-"""Links between nodes that can be cut and slowed: a process of its own, told by lines of JSON.
+"""A TCP relay that cuts and delays the links between nodes. It reads JSON lines as commands.
 
-Each node reaches each other one through a port of this relay. A cut holds back what is sent in that
-direction, like a network that drops every packet: nothing is lost from the stream, since TCP would
-send it again, and nothing arrives until the cut is healed. A process of its own, because a busy
-drill would otherwise delay the links of the cluster that it judges.
+Each node reaches each peer through a port of this relay. A cut holds back the bytes in one
+direction until it is healed, as TCP would on a network that drops every packet. The relay is a
+separate process, so that a busy drill does not delay the cluster's links.
 
     {"cut": [["n1", "n2"], ["n2", "n1"]]}    from n1 to n2 and back; replaces the cuts before
     {"delay_ms": 150, "jitter_ms": 100, "loss": 0.05}    a lost packet comes 200 ms later
 
-Each line is answered by the same line once it holds.
+The relay echoes each line once it has taken effect.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class Route:
 
 
 class Relay:
-    """The relay's process, as the drill sees it."""
+    """Starts and controls the relay process."""
 
     def __init__(self, routes: Iterable[Route], log: Path) -> None:
         self._routes = list(routes)
@@ -86,11 +85,11 @@ class Relay:
         await self._process.wait()
 
     async def cut(self, ways: Iterable[Way]) -> None:
-        """Holds back what is sent in these directions; none: everything is healed."""
+        """Blocks traffic in exactly these directions. An empty list heals all cuts."""
         await self._tell({"cut": sorted(ways)})
 
     async def weather(self, *, delay_ms: int = 0, jitter_ms: int = 0, loss: float = 0) -> None:
-        """How long everything takes, and how much is sent a second time."""
+        """Sets the latency, jitter and packet loss of all links."""
         await self._tell({"delay_ms": delay_ms, "jitter_ms": jitter_ms, "loss": loss})
 
     async def _tell(self, order: Mapping[str, Any]) -> None:
@@ -106,7 +105,7 @@ class Relay:
 
 
 class _Relaying:
-    """The inside of the process."""
+    """The server that runs inside the relay process."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._routes = list(routes)
@@ -181,7 +180,7 @@ class _Relaying:
     async def _carry(
         self, way: Way, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Chunks in their order, each after its delay and never during a cut."""
+        """Forwards one direction of a connection in order, applying delays and cuts."""
         loop = asyncio.get_running_loop()
         arrives = 0.0
         while chunk := await reader.read(CHUNK_BYTES):
@@ -195,7 +194,7 @@ class _Relaying:
             writer.write(chunk)
             await writer.drain()
         await self._open[way].wait()
-        raise ConnectionAbortedError  # one side has closed: so does the other
+        raise ConnectionAbortedError  # one side has closed, so close the other
 
 
 def _set_event() -> asyncio.Event:

@@ -1,4 +1,4 @@
-"""What is said of held drills: a table, JSON, and one HTML file with a picture of each. Pure."""
+"""Formats the results of drills as tables, as JSON, and as an HTML page with timelines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROMISES: Mapping[str, str] = {
 UNITS = "In seconds. Gaps: median / longest. Late: p99 from due time to first start."
 FAULT_UNITS = "In seconds. Gaps: median / p99 / longest."
 BROKEN_SHOWN = 50
-OPEN_MAX = 4  # drills whose pictures are shown without being asked for
+OPEN_MAX = 4  # with at most this many drills, all timelines start expanded
 STYLE = (
     "body{font:15px/1.5 system-ui,sans-serif;max-width:1000px;margin:2em auto;padding:0 1em}"
     "table{border-collapse:collapse;margin:1.5em 0}caption{text-align:left;color:#555}"
@@ -54,7 +54,7 @@ def table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
 
 
 def rule_table(drills: Sequence[Held]) -> list[tuple[str, ...]]:
-    """One row for each rule, and for what scenarios ask beyond the rules: what, and the verdict."""
+    """A row with the verdict of each rule, and of each scenario whose own checks failed."""
     asked = {held.scenario.name: held.scenario.summary for held in drills}
     rows: list[tuple[str, ...]] = [("verdict", "check")]
     for name, what in {**PROMISES, **asked}.items():
@@ -124,10 +124,10 @@ def as_json(drills: Sequence[Held]) -> dict[str, Any]:
 
 
 def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
-    """One page that needs nothing else: verdicts, tables, and a picture of each drill.
+    """A self-contained page with the verdicts, the tables and each drill's timeline.
 
     Args:
-        not_held: what is to be said of drills that were skipped or could not be held.
+        not_held: messages about drills that were skipped or could not be completed.
     """
     broken = sum(len(held.verdict.broken) for held in drills)
     parts = [
@@ -146,7 +146,7 @@ def as_html(drills: Sequence[Held], not_held: Sequence[str] = ()) -> str:
     for name in dict.fromkeys(held.scenario.name for held in drills):
         found = [held for held in drills if held.scenario.name == name]
         is_open = len(drills) <= OPEN_MAX or not all(held.verdict.ok for held in found)
-        # A link to what is inside opens it.
+        # The id is inside the <details>, so that following a link expands it.
         parts.append(
             f"<details{' open' * is_open}><summary><b>{html.escape(name)}</b>:"
             f" {html.escape(found[0].scenario.summary)}</summary><div id='{html.escape(name)}'>"
@@ -176,7 +176,7 @@ def _section(held: Held) -> str:
 
 
 def elections(held: Held) -> list[str]:
-    """Who led, one after the other, as far as anybody saw."""
+    """The sequence of leaders that the drill observed."""
     seen = [led.node_id for led in held.leaders if led.node_id]
     return [node_id for node_id, _ in groupby(seen)]
 

@@ -1,8 +1,8 @@
-"""`tocsin verify`: holds drills, one after the other or a few at once, tells what happens, reports.
+"""`tocsin verify`: runs drills in sequence or in parallel, and reports the results.
 
-Standard output has one line of JSON at the end, everything else goes to standard error. The exit
-code is 0 only if every drill was held and no rule was broken; what this machine cannot do is
-skipped, counted and named.
+Standard output gets one line of JSON at the end; everything else goes to standard error. The exit
+code is 0 only if every drill completed without a violation. Scenarios that this machine cannot run
+are skipped and listed.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Options:
 
 @dataclass(frozen=True)
 class Task:
-    """A drill that is to be held."""
+    """A drill to run."""
 
     name: str
     seed: int
@@ -70,7 +70,7 @@ class Task:
 
 @dataclass(frozen=True)
 class NotHeld:
-    """A drill that was not held, and why; `skipped`: this machine cannot do what it needs."""
+    """A drill without a result, and why. `skipped` means that this machine cannot run it."""
 
     task: Task
     why: str
@@ -105,7 +105,7 @@ def main(options: Options) -> int:
         if not options.minutes:
             done = {(_name(each), _seed(each)) for each in found}
             found += [NotHeld(t, "interrupted") for t in tasks if (t.name, t.seed) not in done]
-    # Side by side they end in another order than that of the list.
+    # Parallel drills finish out of order.
     found.sort(key=lambda each: list(SCENARIOS).index(_name(each)))
     return _finish(found, options, console, took_s=time.monotonic() - began)
 
@@ -113,10 +113,10 @@ def main(options: Options) -> int:
 def _plan(
     options: Options, found: Sequence[Held | NotHeld], console: Console
 ) -> tuple[Iterable[Task], Callable[[], float]]:
-    """Which drills are to be held, and about how many seconds the rest of them takes.
+    """Returns the drills to run, and a function that estimates the seconds left.
 
     Args:
-        found: what has come of them so far; grows.
+        found: the results so far, to which the caller appends.
     """
     names = list(SCENARIOS) if options.everything else options.scenarios or DEFAULT
     began = time.monotonic()
@@ -128,7 +128,7 @@ def _plan(
         ends = began + options.minutes * 60
 
         def goes_on(_: Task) -> bool:
-            """While there is time, unless nothing can be held here at all."""
+            """True until the time is up, unless no scenario can run on this machine."""
             can = len(found) < len(names) or any(isinstance(each, Held) for each in found)
             return can and time.monotonic() < ends
 
@@ -139,7 +139,7 @@ def _plan(
     seeds = range(options.seed, options.seed + options.seeds)
     console.print(f"seeds {', '.join(map(str, seeds))} (repeat with --seed {options.seed})")
     tasks = [task(name, seed) for seed in seeds for name in names]
-    if options.at_once > 1:  # the longest first, so that none is left alone at the end
+    if options.at_once > 1:  # longest first, so that the last ones finish together
         tasks.sort(key=lambda each: SCENARIOS[each.name].seconds, reverse=True)
     whole = sum(SCENARIOS[each.name].seconds for each in tasks)
 
@@ -151,7 +151,7 @@ def _plan(
 
 
 def _side_by_side(tasks: Iterator[Task], at_once: int) -> Iterator[Held | NotHeld]:
-    """Each drill in a process of its own, so that none waits for another's clients."""
+    """Runs each drill in its own process, so that their clients do not delay each other."""
     pool = ProcessPoolExecutor(at_once, multiprocessing.get_context("spawn"), max_tasks_per_child=1)
     held: set[Future[Held | NotHeld]] = set()
     try:
@@ -167,7 +167,7 @@ def _side_by_side(tasks: Iterator[Task], at_once: int) -> Iterator[Held | NotHel
 
 
 def _hold(task: Task) -> Held | NotHeld:
-    """One drill; or why it could not be held."""
+    """Runs one drill. Returns its result, or why there is none."""
     use_packaged_zones()
     scenario = SCENARIOS[task.name]
     console = _console()
@@ -186,7 +186,7 @@ def _report(
     who: str,
     make: Callable[[Path, Callable[[str], None]], Drill],
 ) -> Held | NotHeld:
-    """Holds a drill in a scratch folder, which stays if anybody may want to see it."""
+    """Runs a drill in a temporary folder, which is kept after a failure or with --keep."""
     folder = Path(tempfile.mkdtemp(prefix=f"tocsin-verify-{task.name}-"))
     began = time.monotonic()
 
@@ -211,7 +211,7 @@ def _report(
 
 
 def _live(options: Options, console: Console) -> int:
-    """On the cluster at an address: nothing outside one new namespace is touched."""
+    """Runs a drill on an existing cluster, inside one new namespace."""
     use_packaged_zones()
     namespace = options.namespace or f"verify-{secrets.token_hex(4)}"
     seconds = (options.minutes or LIVE_MINUTES) * 60
@@ -275,7 +275,7 @@ def _finish(
 
 
 def show(drills: Sequence[Held], console: Console) -> None:
-    """The tables, within 80 columns."""
+    """Prints the result tables, within 80 columns."""
     for verdict, what in report.rule_table(drills)[1:]:
         colour = "green" if verdict == "passed" else "red"
         console.print(f"[{colour}]{verdict}[/{colour}]  {escape(what)}")
@@ -299,7 +299,7 @@ def write_reports(
     options: Options,
     console: Console,
 ) -> None:
-    """The files that were asked for."""
+    """Writes the JSON and HTML reports, if they were requested."""
     if options.json_file:
         Path(options.json_file).write_text(json.dumps(everything, indent=1) + "\n")
     if options.html_file:

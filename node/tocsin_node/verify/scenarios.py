@@ -1,4 +1,4 @@
-"""The drills there are: what each does to a cluster, and what it asks for beyond the rules."""
+"""The fault scenarios, and the checks that they add to the common rules."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ TICK = Planned("tick", overlap=Overlap.ALLOW)
 SOLO = Planned("solo", work={"work_ms": 300})
 SLOW = Planned("slow", work={"work_ms": 2500, "stubborn": True})
 MIXED = (TICK, SOLO, SLOW)
-# What was seen to begin within this time, and works for longer, is still under way.
+# An execution that began this recently is still running, because the jobs used take longer.
 JUST_BEGUN_MS = 1000
 DOWN_S = 25.0
 TORN_BYTES = 4096
 MISFIRE_GRACE_S = 5.0
-# Leases of 30 s, retries after 10 s; only the history is longer and the disk is used sparingly.
+# The default leases (30 s) and retries (10 s), with a longer history and smaller disk files.
 SHIPPED = """\
 limits: {runs_per_job: 100000}
 raft: {segment: 4MiB, disk_reserve: 1MiB}
@@ -64,9 +64,9 @@ async def at_work(drill: Drill, target: Target, worker: str, job: str) -> Execut
 
 
 async def freeze_at_work(drill: Drill, worker: str, job: str = SLOW.name) -> None:
-    """Freezes a worker amid a run of a job, until a later attempt has done the work of that run.
+    """Freezes a worker during a run, until a later attempt has finished that run's work.
 
-    When it goes on, a stubborn handler writes and reports under a token that is not the newest.
+    When it resumes, a handler that ignores its lost lease writes and reports with a stale token.
     """
     with closing(Target(drill.cluster.target_file)) as target:
         held = await at_work(drill, target, worker, f"{drill.namespace}/{job}")
@@ -118,9 +118,9 @@ async def all_down(drill: Drill) -> None:
 
 
 def misfires_as_configured(drill: Drill, history: History) -> Iterator[str]:
-    """`all` ran each, `skip` ran none that was long past, `latest` ran one for all of them."""
+    """Checks the outage's occurrences: run for `all`, missed for `skip`, coalesced for `latest`."""
     killed_ms = history.faults[0].start_ms + history.utc_offset_ms
-    # Whoever leads next, and however soon, finds these later than the grace allows, and not last.
+    # Occurrences before this are certain to be misfires, and none of them is the latest one.
     until_ms = killed_ms + round((DOWN_S - MISFIRE_GRACE_S) * 1000)
     for job in history.jobs:
         inside = [t for t in nominal_times(job) if killed_ms + 1000 <= t < until_ms]
@@ -144,7 +144,7 @@ async def worker_frozen(drill: Drill) -> None:
 
 
 def something_stale_was_refused(drill: Drill, history: History) -> Iterator[str]:
-    """The scenario is worth nothing without late reports and writes: each worker brings some."""
+    """Checks that the scenario produced at least as many stale reports and writes as workers."""
     asked = len(drill.workers)
     reports = sum(run.refused_report_count for run in history.runs)
     writes = sum(not write.accepted for write in history.writes)
@@ -237,7 +237,7 @@ async def no_worker(drill: Drill) -> None:
 
 
 async def repeated_reports(drill: Drill) -> None:
-    """Reports sent twice, too late, by somebody else and to the next leader; runs dropped."""
+    """Sends duplicate, late and misattributed reports, also after failover, and drops a run."""
     client, job = drill.cluster.client, "default/rude"
     await client.create_job(
         Job(name=job, handler=faulty_worker.HANDLER, overlap_policy=OverlapPolicy.ALLOW)
@@ -259,7 +259,7 @@ async def repeated_reports(drill: Drill) -> None:
     async def after_lease_loss(worker: faulty_worker.Rude) -> None:
         await drill.load.trigger("rude", client, job)
         old = await worker.take()
-        await drill.rest(1)  # acknowledged and confirmed, and then never named again
+        await drill.rest(1)  # let heartbeats confirm the lease before dropping it
         worker.forget(old)
         new = await worker.take()
         drill.expect(new.lease.run == old.lease.run, f"{old.lease.run} was not reassigned")
@@ -315,7 +315,7 @@ async def _told(
     current: int = 0,
     error: str = "",
 ) -> None:
-    """Sends one report, and notes an answer that is not the one wanted."""
+    """Sends one report, and checks the leader's answer."""
     told = await worker.report(item, error=error)
     outcome = drill.reports[-1].outcome
     lease = item.lease
@@ -330,7 +330,7 @@ async def _told(
 
 
 async def retried_triggers(drill: Drill) -> None:
-    """Each id goes to every node at once, again through a leader's death, and once more later."""
+    """Sends each request id to every node during a leader kill, and again afterwards."""
     nodes = list(api_addresses(drill.cluster).values())
     clients = [AsyncClient(address, timeout=CALL_WITHIN_S, credentials="") for address in nodes]
     names: dict[str, set[str]] = {}
@@ -364,7 +364,7 @@ async def retried_triggers(drill: Drill) -> None:
 
 
 async def full_disk(drill: Drill) -> None:
-    """Files get no further room; the node stays up, and another one leads."""
+    """Simulates a full disk on the leader, which must stay up and lose leadership."""
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"the disk of {leader} is full")
@@ -378,7 +378,7 @@ async def full_disk(drill: Drill) -> None:
 
 
 async def full_file_system(drill: Drill) -> None:
-    """The same on a real small file system, which only the node's own mount namespace has."""
+    """As `full_disk`, but fills a real tmpfs in the node's own mount namespace."""
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"the file system of {leader} is full")
@@ -396,7 +396,7 @@ async def full_file_system(drill: Drill) -> None:
 
 
 def no_small_disk() -> str:
-    """Why no small file system can be mounted here; empty: it can."""
+    """Why a tmpfs cannot be mounted on this machine; empty if it can."""
     if shutil.which("unshare") is None or shutil.which("mount") is None:
         return "unshare or mount is missing"
     tried = subprocess.run(
@@ -439,7 +439,7 @@ async def few_descriptors(drill: Drill) -> None:
 
 
 async def little_cpu(drill: Drill) -> None:
-    """A quota as a container has it: of each tenth of a second, the leader gets a fifth."""
+    """Imitates a container's CPU quota: the leader runs for 20 ms of every 100 ms."""
     leader = await drill.cluster.leader()
     start_ms = drill.now_ms()
     drill.say(f"limiting {leader} to 20% CPU for 15 s")
@@ -454,7 +454,9 @@ async def little_cpu(drill: Drill) -> None:
 
 
 async def damaged_files(drill: Drill) -> None:
-    """A torn end of the journal is taken off; a flipped bit is named, and the node rejoins."""
+    """A torn journal tail must be repaired. A flipped bit must be reported, and the node
+    rejoins.
+    """
     leader = await drill.cluster.leader()
     others = [node for node in drill.cluster.node_ids if node != leader]
     for node_id, tear in zip(others, (True, False), strict=True):
@@ -486,7 +488,7 @@ async def damaged_files(drill: Drill) -> None:
 
 
 def _tear(file: Path) -> str:
-    """The power went while an entry was written: the second half of it is still zero."""
+    """Simulates a power failure during a write, which leaves half of an entry as zeros."""
     journal = Journal.open(file.parent, segment_bytes=file.stat().st_size)
     used = len(file.read_bytes().rstrip(b"\0"))
     journal.add(b"x" * TORN_BYTES, journal.last_index + 1, journal.getCurrentTerm())
@@ -586,14 +588,14 @@ async def handed_round(drill: Drill) -> None:
     for _ in range(100):
         others = [node for node in drill.cluster.node_ids if node != leader]
         successor = drill.random.choice(others)
-        with suppress(ApiError):  # a successor that lags is refused: the next one is tried
+        with suppress(ApiError):  # a lagging successor is refused; try another
             await drill.cluster.client.transfer_leadership(successor)
         leader = await drill.cluster.leader()
         await drill.rest(drill.random.uniform(0.3, 1.2))
 
 
 def every_second_ran_soon(drill: Drill, history: History) -> Iterator[str]:
-    """Whoever leads, the canary sings: each run starts within three seconds."""
+    """Checks that every run of the one-second job started within three seconds."""
     late = [ms for ms in lateness_ms(history, "default/tick") if ms > 3000]
     if late:
         yield f"{len(late)} runs of default/tick started more than 3 s late, up to {max(late)} ms"

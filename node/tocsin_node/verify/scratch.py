@@ -1,7 +1,6 @@
-"""A throw-away cluster in a temporary folder: node and worker processes, killed and frozen by id.
+"""A disposable cluster of node and worker processes in a temporary folder.
 
-Owns the processes it starts and ends each of them by its own process id. Refuses to know what they
-are for.
+It signals only the processes that it started, by process id.
 """
 
 from __future__ import annotations
@@ -41,8 +40,8 @@ class Effect:
 class Scratch:
     """A cluster of `node_ids` on free loopback ports; settings are sections of cluster.yaml.
 
-    Without settings it has no nodes of its own: `node_ids` are those of a cluster that is there.
-    With `secured` it uses TLS and tokens, and `credentials` is a root admin's file.
+    With `settings` None it starts no nodes, and `node_ids` are those of an existing cluster. With
+    `secured` it uses TLS and tokens, and `credentials` is a root admin's file.
     """
 
     def __init__(
@@ -55,8 +54,8 @@ class Scratch:
         self.effects_file = folder / "effects.log"
         self.recorder = folder / "recording-sh"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.environment: dict[str, Mapping[str, str]] = {}  # added to a process's own, by name
-        self.through: dict[str, Sequence[str]] = {}  # a command that starts it, by name
+        self.environment: dict[str, Mapping[str, str]] = {}  # extra variables, by process name
+        self.through: dict[str, Sequence[str]] = {}  # wrapper command, by process name
         self.effects_file.touch()
         self.recorder.write_text(RECORDER.format(effects=self.effects_file))
         self.recorder.chmod(0o700)
@@ -84,7 +83,7 @@ class Scratch:
         self.processes[name].send_signal(number)
 
     def kill(self, name: str) -> None:
-        """Ends a process the hard way and waits until it is gone."""
+        """Kills a process with SIGKILL and waits for it to exit."""
         self.processes[name].kill()
         self.processes[name].wait()
 
@@ -94,7 +93,7 @@ class Scratch:
         return {name: code for name, code in codes.items() if code is not None}
 
     def stop(self) -> None:
-        """Ends everything that still runs: politely, then not."""
+        """Stops all running processes with SIGTERM, and kills those that do not exit in time."""
         running = [p for p in self.processes.values() if p.poll() is None]
         for process in running:
             process.send_signal(signal.SIGCONT)
@@ -107,7 +106,7 @@ class Scratch:
                 process.wait()
 
     def effects(self) -> list[Effect]:
-        """What the commands have noted so far."""
+        """The starts that the commands have recorded so far."""
         lines = self.effects_file.read_text().splitlines()
         return [
             Effect(float(time), run, int(attempt), int(token), key)
@@ -127,7 +126,7 @@ class Scratch:
                 stdout=log,
                 stderr=log,
                 env=self.client_environment() | dict(self.environment.get(name, {})),
-                start_new_session=True,  # Ctrl-C is for the story alone, which then stops the rest
+                start_new_session=True,  # only this process gets Ctrl-C, and it stops the others
             )
         self.processes[name] = process
         return process.pid

@@ -30,7 +30,7 @@ from tocsin_node.verify.relay import Relay, Route
 from tocsin_node.verify.replicas import final_states, read_digest
 from tocsin_node.verify.target import boottime_ms
 
-SLOWER = 5  # than the usual clients, because each namespace has its own
+SLOWER = 5  # slows each namespace's clients, because there are several sets of them
 
 
 def shard_pids(supervisor_pid: int) -> dict[int, int]:

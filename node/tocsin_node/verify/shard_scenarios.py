@@ -187,7 +187,7 @@ async def grow_and_move(drill: Drill) -> None:
 
 
 def nobody_notices(drill: Drill, history: History) -> Iterator[str]:
-    """No worker ends, no client sees an error of shards, and no current attempt is fenced off."""
+    """Checks that no worker died, no call failed unexpectedly, and no valid attempt was fenced."""
     yield from (f"{each.target} ended" for each in history.faults if each.kind == "worker died")
     for op in history.operations:
         if op.answer is Answer.REFUSED and op.reason not in ("JOB_NOT_FOUND", "JOB_EXISTS"):

@@ -1,8 +1,8 @@
-"""What handlers write to: one SQLite file that outlives them, with fences and idempotency keys.
+"""The system that a drill's handlers write to: a SQLite file with fences and idempotency keys.
 
-The judge reads effects here, at the target, and not from anybody's account of them. A write carries
-its fencing token and is refused if the target has seen a newer one for the same resource; an effect
-happens in one transaction with its idempotency key, so a second attempt finds it done.
+The checker reads effects here instead of trusting the cluster. A write carries its fencing token,
+and is rejected if the resource has seen a newer one. An effect is stored together with its
+idempotency key, so a second attempt finds it done.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ CREATE TABLE IF NOT EXISTS writes (
 
 
 def boottime_ms() -> int:
-    """This machine's clock that no step moves, in milliseconds."""
+    """This machine's monotonic CLOCK_BOOTTIME, in milliseconds."""
     return boottime_ns() // 1_000_000
 
 
 class Target:
-    """One connection; of one thread."""
+    """A connection to the target, for use by one thread."""
 
     def __init__(self, file: Path) -> None:
         self._db = sqlite3.connect(file, timeout=60, isolation_level=None)
@@ -44,7 +44,7 @@ class Target:
         self._db.close()
 
     def begin(self, *, run: str, attempt: int, token: int, key: str, worker: str) -> int:
-        """Notes that a handler was called; returns the number of the note."""
+        """Records the start of an execution, and returns its row id."""
         job = run.rpartition("/")[0]
         noted = self._db.execute(
             "INSERT INTO executions (run, job, attempt, token, key, worker, pid, start_ms)"
@@ -55,7 +55,7 @@ class Target:
         return noted.lastrowid
 
     def end(self, noted: int) -> None:
-        """Notes that the handler has done its work."""
+        """Records the end of an execution."""
         self._db.execute("UPDATE executions SET end_ms = ? WHERE id = ?", (boottime_ms(), noted))
 
     def write(self, resource: str, *, run: str, token: int) -> bool:
@@ -79,16 +79,16 @@ class Target:
         return accepted
 
     def effect(self, key: str, *, run: str, token: int) -> bool:
-        """Takes effect once under a key; False if it had before."""
+        """Records an effect under its key. Returns False if the key already has one."""
         done = self._db.execute(
             "INSERT INTO effects VALUES (?, ?, ?) ON CONFLICT DO NOTHING", (key, run, token)
         )
         return done.rowcount == 1
 
-    # What the judge reads, and what scripts wait for.
+    # Queries for the checker and the scenarios.
 
     def executions(self, *, since_ms: int = 0) -> list[Execution]:
-        """The calls of handlers that began then or later, by this machine's CLOCK_BOOTTIME."""
+        """The executions that began at or after `since_ms` (CLOCK_BOOTTIME)."""
         rows = self._db.execute(
             "SELECT run, job, attempt, token, key, worker, start_ms, end_ms FROM executions"
             " WHERE start_ms >= ? ORDER BY id",

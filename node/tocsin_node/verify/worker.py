@@ -1,4 +1,4 @@
-"""The worker of a drill: its handler notes each call at the target, and dies or dawdles when told.
+"""A drill's worker. Its handler records each call in the target, and misbehaves on request.
 
     python -m tocsin_node.verify.worker CLUSTER TARGET WORKER_ID SLOTS [QUEUE [BALANCER]]
 
@@ -86,7 +86,7 @@ def main(  # noqa: PLR0917  # the command line
 
 
 def _work(context: Context | None, work_ms: int) -> None:
-    """Works in small steps; with a context it stops when told to."""
+    """Sleeps in small steps. With a context, it stops on cancellation or a lost lease."""
     until = time.monotonic() + work_ms / 1000
     while (left := until - time.monotonic()) > 0:
         if context is not None:
